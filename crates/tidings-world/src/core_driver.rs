@@ -49,14 +49,16 @@ impl Simulation {
         let address = node.advertised_address.unwrap_or(node.address);
         let identity = Identity { name: node.name.clone(), address, saved };
         let time = node.local_time(now);
-        let core = if node.has_legacy_driver {
-            Gossiper::new(config, identity, rng_seed, time)
-        } else {
-            Gossiper::with_extended_config(config, node.extended_config.clone(), identity, rng_seed, time)
-        };
-        let mut core = core.expect("the configuration is valid");
+        let is_legacy = self.legacy_nodes.contains(&node_index);
+        let mut extended_config = node.extended_config.clone();
+        if is_legacy {
+            extended_config.compression = false;
+            extended_config.health_notices = false;
+        }
+        let mut core = Gossiper::with_extended_config(config, extended_config, identity, rng_seed, time)
+            .expect("the configuration is valid");
         core.set_interner(self.node_record_interner.clone());
-        if self.has_shared_keys && !node.has_legacy_driver {
+        if self.has_shared_keys && !is_legacy {
             core.enable_shared_keys(time, Some(node.shared_disk.load()));
             if let Some(checker) = &mut self.checker {
                 checker.on_shared_boot(node_index, &core);
@@ -212,14 +214,7 @@ impl Simulation {
         self.with_observer(|observer, sim| {
             observer.is_handling_rumor = sim.core(node_index).is_rumor_delivery(&envelope.message);
         });
-        let is_legacy = self.nodes[node_index.0].has_legacy_driver;
-        let result = self.drive_core(node_index, |core, now| {
-            if is_legacy {
-                core.handle_message(now, source, envelope.message)
-            } else {
-                core.handle_envelope(now, source, envelope)
-            }
-        });
+        let result = self.drive_core(node_index, |core, now| core.handle_envelope(now, source, envelope));
         self.with_observer(|observer, _| observer.is_handling_rumor = false);
         self.traffic_counts.refused += u64::from(result.is_err());
     }
@@ -272,7 +267,7 @@ impl Simulation {
             self.schedule_event(now + SimNode::SAVE_DURATION, node_index, event);
         }
         let mut transmit_count = 0_u32;
-        while let Some(action) = self.nodes[node_index.0].poll_network_action() {
+        while let Some(action) = self.nodes[node_index.0].core_mut().and_then(Gossiper::poll_network_action) {
             match action {
                 NetworkAction::Datagram { to, envelope } => self.send_datagram(node_index, to, &envelope),
                 NetworkAction::Open { stream, to } => self.open_stream(node_index, stream, to),

@@ -46,7 +46,6 @@ impl Simulation {
             },
             config,
             extended_config: self.extended_config.clone(),
-            has_legacy_driver: self.has_legacy_driver || self.legacy_nodes.contains(&node_index),
             advertised_address: None,
             received_bytes: 0,
             seeds: seeds.to_vec(),

@@ -39,7 +39,7 @@ impl Simulation {
             node_indices.iter().map(|&node_index| self.delta_introducing_node(node_index)).collect();
         let codec = MessageCodec::new(&config.cluster);
         for (batch_index, batch) in introductions.chunks(INTRODUCTIONS_PER_MESSAGE).enumerate() {
-            let bytes = codec.encode(&self.ack2_from_unknown_sender(batch));
+            let bytes = codec.encode_envelope(&self.ack2_from_unknown_sender(batch).into());
             for &node_index in &node_indices {
                 self.inject(node_index, NodeIndex(first_index + batch_index).address(), &bytes);
                 self.nodes[node_index.0].emitted_events = Vec::new();

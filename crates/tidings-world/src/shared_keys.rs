@@ -73,8 +73,8 @@ impl SharedDisk {
 }
 
 impl Simulation {
-    /// Makes the nodes that start from now on take part in the shared keys. Those with a legacy driver only relay
-    /// them.
+    /// Makes the nodes that start from now on take part in the shared keys. The
+    /// [legacy nodes](Self::set_legacy_nodes) only relay them.
     pub fn enable_shared_keys(&mut self) {
         self.has_shared_keys = true;
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidings_core::{
-    Config, Event, ExtendedConfig, Gossiper, MessageCodec, Moment, NetworkAction, NodeId, NodeName,
-    RequestId, RequestOutcome, SaveRequest, SavedState, Time, Transmit, UnansweredReason, Version, WallClock,
+    Config, Event, ExtendedConfig, Gossiper, MessageCodec, Moment, NodeId, NodeName, RequestId,
+    RequestOutcome, SaveRequest, SavedState, Time, UnansweredReason, Version, WallClock,
 };
 use tidings_encryption::DatagramCipher;
 
@@ -65,8 +65,6 @@ pub(crate) struct SimNode {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
     pub(crate) extended_config: ExtendedConfig,
-    /// Whether the core is driven through the methods that know no envelopes.
-    pub(crate) has_legacy_driver: bool,
     pub(crate) codec: MessageCodec,
     /// The cipher for the node's datagrams, or `None` if the node runs without encryption keys.
     pub(crate) datagram_cipher: Option<DatagramCipher>,
@@ -166,18 +164,6 @@ impl SimNode {
     pub(crate) fn core_mut(&mut self) -> Option<&mut Gossiper> {
         self.cached_state_hash.take();
         self.core.as_mut()
-    }
-
-    pub(crate) fn poll_network_action(&mut self) -> Option<NetworkAction> {
-        if !self.has_legacy_driver {
-            return self.core_mut()?.poll_network_action();
-        }
-        Some(match self.core_mut()?.poll_transmit()? {
-            Transmit::Datagram { to, message } => NetworkAction::Datagram { to, envelope: message.into() },
-            Transmit::Open { stream, to } => NetworkAction::Open { stream, to },
-            Transmit::Frame { stream, message } => NetworkAction::Frame { stream, envelope: message.into() },
-            Transmit::Close { stream } => NetworkAction::Close { stream },
-        })
     }
 
     /// Returns the core's state hash, or `None` while the node is down. The hash is cached because tests

@@ -52,8 +52,6 @@ struct StreamState {
     is_closing: bool,
     /// What is on its way to this end. Events are reordered while a node is paused, so they do not carry the data.
     arrivals: VecDeque<Arrival>,
-    /// The bytes of an incomplete frame that have arrived since a legacy driver last reported progress.
-    unreported_bytes: usize,
 }
 
 /// The result of one read from a stream.
@@ -69,8 +67,6 @@ enum Arrival {
 
 /// The delay before a lost connection request, or a segment that keeps getting lost, is sent again.
 const RETRANSMIT_DELAY: Duration = Duration::from_secs(1);
-/// The number of bytes for which a legacy driver calls [`Gossiper::handle_stream_progress`] once.
-const PROGRESS_REPORT_BYTES: usize = 4 << 10;
 
 /// A future event at one endpoint of a stream.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -294,14 +290,8 @@ impl Simulation {
         if state.is_closing {
             return;
         }
-        if state.is_initiator && !self.nodes[node_index.0].has_legacy_driver {
+        if state.is_initiator {
             self.drive_core(node_index, |core, now| core.handle_stream_bytes(now, stream, len));
-        } else if state.is_initiator {
-            state.unreported_bytes = if frame.is_some() { 0 } else { state.unreported_bytes + len };
-            if state.unreported_bytes >= PROGRESS_REPORT_BYTES {
-                state.unreported_bytes = 0;
-                self.drive_core(node_index, |core, now| core.handle_stream_progress(now, stream));
-            }
         }
         if let Some(bytes) = frame {
             self.receive_frame(endpoint, &bytes);
@@ -348,13 +338,8 @@ impl Simulation {
         let node = &self.nodes[endpoint.node_index.0];
         let mut decoder = FrameDecoder::new(node.config.max_stream_message_len());
         decoder.push(&frame(bytes));
-        let decode = |bytes: Vec<u8>| {
-            if node.has_legacy_driver {
-                node.codec.decode(&bytes).ok().map(Envelope::from)
-            } else {
-                node.codec.decode_envelope(&bytes, node.config.max_stream_message_len()).ok()
-            }
-        };
+        let decode =
+            |bytes: Vec<u8>| node.codec.decode_envelope(&bytes, node.config.max_stream_message_len()).ok();
         let Some(envelope) = decoder.next_message().ok().flatten().and_then(decode) else {
             self.close_stream(endpoint.node_index, endpoint.stream);
             self.drive_core(endpoint.node_index, |core, now| {

@@ -65,10 +65,8 @@ pub struct Simulation {
     pub(crate) accepts_plaintext: bool,
     /// The further settings of nodes that are added from now on.
     pub(crate) extended_config: ExtendedConfig,
-    /// Whether nodes that are added from now on have a legacy driver.
-    pub(crate) has_legacy_driver: bool,
     pub(crate) has_shared_keys: bool,
-    /// The nodes to which a scenario gives a legacy driver. They do not have to exist yet.
+    /// The nodes that boot without compression, health notices and shared keys. They do not have to exist yet.
     pub(crate) legacy_nodes: BTreeSet<NodeIndex>,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
     pub(crate) captured_datagrams: Option<Vec<CapturedDatagram>>,
@@ -99,7 +97,6 @@ impl Simulation {
             keyring: None,
             accepts_plaintext: false,
             extended_config: ExtendedConfig::default(),
-            has_legacy_driver: false,
             has_shared_keys: false,
             legacy_nodes: BTreeSet::new(),
             captured_datagrams: None,
@@ -133,11 +130,10 @@ impl Simulation {
         self.extended_config = config;
     }
 
-    /// Selects whether nodes that are added from now on are driven through [`Gossiper::new`],
-    /// [`Gossiper::poll_transmit`] and [`Gossiper::handle_message`]. To its peers, such a node looks like a
-    /// release without compression and health notices. A node keeps its driver when it restarts.
-    pub fn set_legacy_driver(&mut self, is_legacy: bool) {
-        self.has_legacy_driver = is_legacy;
+    /// Turns off compression, health notices and shared keys on `nodes`, as a scenario's `legacy-nodes` does. Call
+    /// this before these nodes start.
+    pub fn set_legacy_nodes(&mut self, nodes: impl IntoIterator<Item = NodeIndex>) {
+        self.legacy_nodes = nodes.into_iter().collect();
     }
 
     /// Starts capturing all datagrams, including those that the network loses.

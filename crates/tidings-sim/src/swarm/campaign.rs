@@ -255,7 +255,7 @@ impl Report {
 }
 
 impl FailingSeed {
-    /// Returns `scenario` together with the seed's link limits and legacy drivers.
+    /// Returns `scenario` together with the seed's link limits and legacy nodes.
     #[must_use]
     pub fn scenario_file(&self) -> ScenarioFile {
         generate_scenario_file(self.seed).with_scenario(self.scenario.clone())

@@ -22,7 +22,7 @@ pub(super) const SMALL_MAX_BYTES: usize = 256 << 10;
 /// A budget for rumors that is low enough for nodes to exhaust it, in datagrams per second.
 const SMALL_DATAGRAM_BUDGET: u32 = 32;
 
-/// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy drivers,
+/// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy nodes,
 /// service registrations, small budgets, or a final transfer over uneven links. One seed in 25 instead gives a
 /// scenario in which nodes fail while the others are under stress. From seed 10,000 on, another one in 25 moves
 /// a large state over bad links. From seed 9,000,000 on, half of the other scenarios have shared keys.

@@ -95,10 +95,9 @@ impl Simulation {
             self.network.path_quality(from, to).is_some()
                 && self.network.fair_share(from, to, &[]).is_none_or(|rate| rate > full_rate)
         };
-        let others = peers.iter().filter(|&&peer| peer != source && peer != receiver);
-        // Earlier releases cannot be told to wait for another source.
-        let (mut served, mut waiting): (Vec<_>, Vec<_>) =
-            others.partition(|peer| self.nodes[peer.0].has_legacy_driver);
+        let mut waiting: Vec<_> =
+            peers.iter().copied().filter(|&peer| peer != source && peer != receiver).collect();
+        let mut served = Vec::new();
         waiting.push(receiver);
         while let Some(first) = waiting.pop() {
             served.push(first);

@@ -87,7 +87,8 @@ impl Simulation {
         let Some(checker) = &mut self.checker else { return };
         let previous = std::mem::take(&mut checker.stale_registrations);
         let mut nodes = working.to_vec();
-        nodes.retain(|&node| !self.nodes[node.0].has_legacy_driver && self.core(node).has_joined());
+        // Without health notices, a change waits behind the owner's earlier writes.
+        nodes.retain(|&node| !self.legacy_nodes.contains(&node) && self.core(node).has_joined());
         let stale: Vec<_> =
             nodes.iter().flat_map(|&viewer| self.stale_registrations(viewer, &nodes)).collect();
         let mut ages = BTreeMap::new();

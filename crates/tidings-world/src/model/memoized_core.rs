@@ -308,11 +308,12 @@ impl MemoizedCore {
         let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
         let sender = Sender { id: delta.owner, head: heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
-        let bytes = self.codec.encode(&Message { sender, exchange: 0, body });
+        let bytes = self.codec.encode_envelope(&Message { sender, exchange: 0, body }.into());
         if let Some(&id) = self.delta_ids.get(&bytes) {
             return Some(id);
         }
-        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) = self.codec.decode(&bytes)
+        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) =
+            self.codec.decode_envelope(&bytes, 0).map(|envelope| envelope.message)
         else {
             self.undecodable_delta_count += 1;
             return None;

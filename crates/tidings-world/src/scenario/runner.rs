@@ -55,7 +55,7 @@ pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
 impl ScenarioFile {
     fn runner(&self) -> ScenarioRunner<'_> {
         let mut runner = ScenarioRunner::new(&self.scenario, self.setup, &self.links);
-        runner.sim.legacy_nodes = self.legacy_nodes.iter().copied().map(NodeIndex).collect();
+        runner.sim.set_legacy_nodes(self.legacy_nodes.iter().copied().map(NodeIndex));
         for limit in &self.links {
             runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
         }

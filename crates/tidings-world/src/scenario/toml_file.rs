@@ -19,7 +19,7 @@ pub struct ScenarioFile {
     pub setup: Setup,
     /// The limits on particular links.
     pub links: Vec<LinkLimit>,
-    /// The nodes that have a [legacy driver](crate::Simulation::set_legacy_driver).
+    /// The nodes that run without compression, health notices and shared keys.
     pub legacy_nodes: Vec<usize>,
     /// The writes of shared keys. If there are any, all nodes but the legacy ones take part in the shared keys.
     pub shared_writes: Vec<SharedWrite>,

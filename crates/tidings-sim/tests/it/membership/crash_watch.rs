@@ -236,7 +236,11 @@ fn inject_crash_report(sim: &mut Simulation, reporter: NodeIndex, recipient: Nod
     let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
     let sender = Sender { id: sim.id(reporter), head, max: core.own_version() };
     let report = Message { sender, exchange: 0, body: Body::Rumor(Rumor { crashed, ..Rumor::default() }) };
-    sim.inject(recipient, sim.address(reporter), &MessageCodec::new(&config().cluster).encode(&report));
+    sim.inject(
+        recipient,
+        sim.address(reporter),
+        &MessageCodec::new(&config().cluster).encode_envelope(&report.into()),
+    );
 }
 
 #[test]

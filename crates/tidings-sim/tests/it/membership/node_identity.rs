@@ -366,7 +366,7 @@ fn forged_name_conflicts_do_not_stop_a_node() {
                        body: Body,
                        from: std::net::SocketAddr| {
         let sender = Sender { id, head: heartbeat_state, max: Version(0) };
-        sim.inject(nodes[2], from, &codec.encode(&Message { sender, exchange, body }));
+        sim.inject(nodes[2], from, &codec.encode_envelope(&Message { sender, exchange, body }.into()));
     };
     for turn in 0..100 {
         send_forged(&mut sim, heartbeat_state, turn, Body::Ack2(DeltaBatch::default()), unknown_address);
@@ -427,9 +427,13 @@ fn repeated_impersonation_does_not_block_refutation() {
         body: Body::Syn(syn),
     };
     for turn in 0..50 {
-        sim.inject(nodes[2], NodeIndex(50 + turn % 3).address(), &codec.encode(&impersonation));
+        sim.inject(
+            nodes[2],
+            NodeIndex(50 + turn % 3).address(),
+            &codec.encode_envelope(&impersonation.clone().into()),
+        );
         if turn == 5 {
-            sim.inject(nodes[2], NodeIndex(60).address(), &codec.encode(&claim));
+            sim.inject(nodes[2], NodeIndex(60).address(), &codec.encode_envelope(&claim.clone().into()));
         }
         sim.run(SECOND / 10);
     }

@@ -520,7 +520,11 @@ fn inject_forged_deltas(sim: &mut Simulation, receiver: NodeIndex, deltas: Vec<D
     let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
     let message =
         Message { sender, exchange: 7, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
-    sim.inject(receiver, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
+    sim.inject(
+        receiver,
+        NodeIndex(200).address(),
+        &MessageCodec::new("test").encode_envelope(&message.into()),
+    );
 }
 
 /// An unknown sender forges a death certificate for a running node. Peers that are in contact with that node

@@ -22,7 +22,7 @@ fn encode_unknown_node_syn() -> Vec<u8> {
     let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
     let window = Some(DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines: Vec::new() });
     let syn = Syn { window, ..empty_syn() };
-    MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) })
+    MessageCodec::new("test").encode_envelope(&Message { sender, exchange: 7, body: Body::Syn(syn) }.into())
 }
 
 /// A spoofed source address that never responds receives at most three times the bytes of the requests that
@@ -114,7 +114,8 @@ fn reply_to_an_outdated_push_respects_the_amplification_limit() {
         deltas,
         large: large_entries,
     };
-    let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 0, body: Body::Push(push) });
+    let bytes = MessageCodec::new("test")
+        .encode_envelope(&Message { sender, exchange: 0, body: Body::Push(push) }.into());
     let counts_before = sim.counts();
     sim.inject(nodes[0], outsider.address(), &bytes);
     assert_eq!((sim.counts() - counts_before).pushes, 1, "the sender is notified of the later incarnation");
@@ -152,7 +153,8 @@ fn syns_impersonating_the_receiver_are_rate_limited() {
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
-    let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Syn(syn) });
+    let bytes = MessageCodec::new("test")
+        .encode_envelope(&Message { sender, exchange: 7, body: Body::Syn(syn) }.into());
     let refusals_before = sim.counts().refusals;
     for _ in 0..200 {
         sim.inject(nodes[0], outsider.address(), &bytes);
@@ -201,8 +203,8 @@ fn forged_advertisement_of_large_state_triggers_no_fetch() {
             max: Version(5),
         };
         let batch = DeltaBatch { large: (0..4).map(digest_entry).collect(), ..DeltaBatch::default() };
-        let bytes =
-            MessageCodec::new("test").encode(&Message { sender, exchange: 7, body: Body::Ack2(batch) });
+        let bytes = MessageCodec::new("test")
+            .encode_envelope(&Message { sender, exchange: 7, body: Body::Ack2(batch) }.into());
         sim.inject(nodes[0], victim.address(), &bytes);
         bytes_sent += bytes.len() as u64;
         sim.run(SECOND);

@@ -27,7 +27,7 @@ impl Forger<'_> {
     }
 
     fn send_as(&mut self, sender: Sender, body: Body) {
-        let bytes = MessageCodec::new("test").encode(&Message { sender, exchange: 7, body });
+        let bytes = MessageCodec::new("test").encode_envelope(&Message { sender, exchange: 7, body }.into());
         self.sim.inject(self.receiver, NodeIndex(200).address(), &bytes);
     }
 

@@ -192,7 +192,11 @@ fn forged_sender_id_does_not_create_a_neighbour() {
         body: Body::Ack2(DeltaBatch::default()),
     };
     for _ in 0..60 {
-        sim.inject(nodes[0], nodes[1].address(), &MessageCodec::new("test").encode(&message));
+        sim.inject(
+            nodes[0],
+            nodes[1].address(),
+            &MessageCodec::new("test").encode_envelope(&message.clone().into()),
+        );
         sim.run(SECOND);
     }
     assert_traffic_matches_links(&sim, &line_topology(5));

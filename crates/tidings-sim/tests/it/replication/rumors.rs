@@ -317,7 +317,7 @@ fn unsolicited_update_requests_respect_the_amplification_limit() {
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) };
     let ask = Body::Ask(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
-    let bytes = codec.encode(&Message { sender, exchange: 1_234, body: ask });
+    let bytes = codec.encode_envelope(&Message { sender, exchange: 1_234, body: ask }.into());
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     let traffic = sim.counts() - counts_before;
@@ -342,7 +342,7 @@ fn version_advertised_by_a_forged_rumor_is_requested_only_once() {
         }
     };
     let rumor = Rumor { lines: vec![digest_entry], deltas: Vec::<Delta>::new(), ..Rumor::default() };
-    let bytes = codec.encode(&Message { sender, exchange: 5, body: Body::Rumor(rumor) });
+    let bytes = codec.encode_envelope(&Message { sender, exchange: 5, body: Body::Rumor(rumor) }.into());
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     sim.run(10 * SECOND);

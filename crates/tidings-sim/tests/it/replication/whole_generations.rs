@@ -264,18 +264,6 @@ fn generation_that_exceeds_the_limits_is_rejected_and_the_old_one_stays() {
 }
 
 #[test]
-fn receiver_with_an_earlier_driver_loses_no_keys() {
-    let mut sim = start_with_keys(10, KEY_COUNT, &durable_config());
-    sim.set_legacy_driver(true);
-    let old_node = sim.start("old", durable_config(), &[PEER]);
-    settle(&mut sim);
-    let start = sim.now();
-    restart(&mut sim, DiskAfterCrash::Kept);
-    settle(&mut sim);
-    assert_eq!(event_kinds_since(&sim, old_node, start), [EventKind::Restarted]);
-}
-
-#[test]
 fn owner_of_an_earlier_release_still_converges_after_a_restart() {
     let mut sim = Simulation::new(11);
     start_cluster(&mut sim, 3, &durable_config());
@@ -295,7 +283,7 @@ fn owner_of_an_earlier_release_still_converges_after_a_restart() {
 fn old_generation_is_outdated_once_the_new_one_is_an_interval_late() {
     let mut sim = start_with_keys(12, KEY_COUNT, &durable_config());
     // Without health notices, nothing tells the peer earlier what the owner's instances are.
-    sim.set_legacy_driver(true);
+    sim.set_legacy_nodes([NodeIndex(sim.node_indices().len())]);
     let viewer = sim.start("viewer", durable_config(), &[PEER]);
     settle(&mut sim);
     slow_down(&mut sim, Links::ToAny([viewer].into()));

@@ -143,12 +143,15 @@ fn health_overtakes_topic_messages() {
 
 #[test]
 fn health_waits_in_order_without_notices() {
-    for is_legacy_driver in [false, true] {
+    for is_legacy in [false, true] {
         let mut sim = Simulation::new(1);
         let mut extended_config = ExtendedConfig::default();
-        extended_config.health_notices = is_legacy_driver;
+        if is_legacy {
+            sim.set_legacy_nodes([OWNER, RELAY, OBSERVER]);
+        } else {
+            extended_config.health_notices = false;
+        }
         sim.set_extended_config(extended_config);
-        sim.set_legacy_driver(is_legacy_driver);
         let mut sim = start(sim, &config(), OBSERVER, 256);
         write_large_values(&mut sim);
         sim.delete(OWNER, WEB);

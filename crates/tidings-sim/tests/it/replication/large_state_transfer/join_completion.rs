@@ -170,35 +170,6 @@ fn catching_up_with_a_lagging_peer_does_not_excuse_a_skipped_key() {
     assert_nodes_join_only_after_fetching_state(&mut sim, &[new_node], owner, MINUTE);
 }
 
-/// An owner crashes when the new node has only a part of its state. The wait for the rest must end even while
-/// the new node fetches a later write of another owner, which takes minutes.
-#[test]
-fn unrelated_fetch_does_not_prolong_the_wait_for_a_crashed_owner() {
-    let mut sim = Simulation::new(0);
-    let nodes = start_cluster(&mut sim, 3, &config());
-    let (crashing, slow, healthy) = (nodes[0], nodes[1], nodes[2]);
-    sim.run(10 * SECOND);
-    sim.network.partition(&[crashing], &[slow, healthy]);
-    for node in [crashing, slow] {
-        sim.network.limit_bandwidth(Links::FromAny([node].into()), NonZeroU32::new(5_000).unwrap());
-    }
-    for index in 0..100 {
-        sim.set(crashing, &format!("key-{index}"), &ballast(index, 300));
-    }
-    // Only a node that accepts no chunks applies a part of a state while it joins.
-    sim.set_legacy_driver(true);
-    let new_node = sim.start("new", config(), &[crashing]);
-    sim.run_until(MINUTE, |sim| sim.value(new_node, crashing, "key-0").is_some()).expect("a part arrives");
-    sim.run(SECOND / 2);
-    sim.crash(crashing);
-    sim.run(5 * SECOND);
-    assert!(!sim.core(new_node).has_joined());
-
-    let value = ballast(0, 60_000);
-    sim.set_many(slow, &["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, value.as_str())));
-    assert!(sim.run_until(10 * SECOND, |sim| sim.core(new_node).has_joined()).is_some());
-}
-
 /// In between the sizes that fit one response and those that are referred to a stream, a join must not wait for
 /// further rounds.
 #[test]

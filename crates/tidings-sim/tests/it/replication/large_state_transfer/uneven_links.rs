@@ -10,13 +10,11 @@ use crate::{MINUTE, SECOND, config, start_cluster, value_text};
 
 const VALUE_BYTES: usize = 60_000;
 
-/// Asserts that `measure` stays within `limit` for ten random seeds. In half of the runs, the nodes that it
-/// starts first have legacy drivers.
+/// Asserts that `measure` stays within `limit` for ten random seeds.
 fn assert_always_within(limit: Duration, measure: impl Fn(&mut Simulation, usize) -> Option<Duration>) {
     let measure_run = |run: usize| {
         let mut sim = Simulation::new(run as u64);
         sim.network.latency = (SECOND / 1_000, SECOND / 200);
-        sim.set_legacy_driver(run >= 5);
         measure(&mut sim, run).expect("the transfer finishes")
     };
     let times: Vec<_> = (0..10).map(measure_run).collect();
@@ -35,7 +33,6 @@ fn start_seeds(sim: &mut Simulation, count: usize) -> Vec<NodeIndex> {
 }
 
 fn join_time(sim: &mut Simulation, seeds: &[NodeIndex]) -> Option<Duration> {
-    sim.set_legacy_driver(false);
     let joiner = sim.start("joiner", config(), seeds);
     sim.run_until(5 * MINUTE, |sim| {
         sim.core(joiner).has_joined() && sim.value(joiner, seeds[0], "key-49").is_some()
@@ -47,7 +44,6 @@ fn write_behind_a_large_value_bypasses_a_slow_link() {
     assert_always_within(5 * SECOND, |sim, run| {
         let peers = start_cluster(sim, 2, &config());
         let owner = peers[run % 2];
-        sim.set_legacy_driver(false);
         let viewer = sim.start("viewer", config(), &peers);
         sim.run(10 * SECOND);
         sim.network.limit_bandwidth(Links::from_to([owner], [viewer]), kbit_per_second(32));

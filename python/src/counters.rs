@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tidings::Error;
+use tidings::internal::counters::merge_saved;
 use tidings::rate_limit::{Count, ExpiringCounters};
 
 use crate::errors::to_exception;
@@ -38,7 +39,7 @@ pub(crate) async fn load(
     let counters = node.expiring_counters().await?;
     let mut failures = Vec::new();
     for data_dir in data_dirs {
-        match counters.merge_saved(&node, data_dir).await {
+        match merge_saved(&counters, &node, data_dir).await {
             Err(error @ Error::DataDir { .. }) => failures.push(error.to_string()),
             result => result?,
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
 use tidings::membership::NodeDescription;
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
@@ -41,15 +42,13 @@ pub(crate) fn start(
     key: &str,
     adopted_key: Option<String>,
 ) -> PyResult<Future> {
-    let mut builder = tidings::Node::builder(name)
+    let builder = in_python(seeds_are_hosts(tidings::Node::builder(name)));
+    let mut builder = installation_dir(builder, data_dir.parent().unwrap_or(&data_dir))
         .cluster(cluster)
-        .installation_dir(data_dir.parent().unwrap_or(&data_dir))
         .listen(listen.parse::<SocketAddr>()?)
         .seeds(seeds)
-        .seeds_are_hosts()
         .encryption_keys(key)
         .shared_keys(true)
-        .in_python()
         .remember_peers(false)
         .expect_others(true)
         .dedicated_thread(true);
@@ -68,7 +67,7 @@ pub(crate) fn start(
         let (node, has_data_dir) = match result {
             Err(Error::DataDir { source, .. }) if matches!(source.kind(), StorageFull | QuotaExceeded) => {
                 // The node still merges the saved keys, which must be those of its installation.
-                with_data_dir.check_safety().await?;
+                check_safety(&with_data_dir).await?;
                 (builder.start().await?, false)
             }
             result => (result?, true),

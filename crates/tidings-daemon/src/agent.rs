@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::Router;
+use tidings::internal::builder::without_blocked_runtime_warning;
 use tidings::{Builder, Node};
 use tidings_api::bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
@@ -160,7 +161,7 @@ pub fn check_safety(settings: &ResolvedConfig) -> Result<(), CliError> {
         builder = builder.advertise_one_of(advertise.resolve().unwrap_or_else(|_| vec![any_address]));
     }
     let runtime = build_runtime(1)?;
-    let result = runtime.block_on(builder.check_safety());
+    let result = runtime.block_on(tidings::internal::builder::check_safety(&builder));
     // A DNS lookup may still be blocking a thread.
     runtime.shutdown_background();
     result.map_err(|error| node_error_to_cli_error(&error))
@@ -356,8 +357,7 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
 
 /// Does the same as [`node_builder`], but leaves out `advertise`, which may need DNS.
 fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
-    let mut builder = Node::builder(config.validate()?)
-        .without_blocked_runtime_warning()
+    let mut builder = without_blocked_runtime_warning(Node::builder(config.validate()?))
         .cluster(&config.cluster_name)
         .seeds(&config.seeds)
         .expect_others(config.ready_without_join_after.is_none())

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidings::shared::SavedMap;
+use tidings::internal::shared::{SavedMap, saved_map};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 use tidings_consul::{DefinitionDirectory, RequestError};
@@ -137,8 +137,7 @@ impl ConsulListener {
         let BoundConsulListener { listeners, connections, datacenter, serves_kv, gossip_interval, .. } =
             self.0?;
         let (node, registry, catalog) = state.node_registry_and_catalog();
-        let never_saved_keys =
-            matches!(node.shared().and_then(|shared| shared.saved_map()), Ok(SavedMap::Absent));
+        let never_saved_keys = matches!(saved_map(node), Ok(SavedMap::Absent));
         let consul = Arc::new(ConsulApi {
             registry: Arc::clone(registry),
             catalog: Arc::clone(catalog),

@@ -18,7 +18,7 @@ use std::time::Duration;
 use domain::base::iana::Rtype;
 use quinn_udp::RecvMeta;
 use tidings::Node;
-use tidings::net::{bind_tcp, bind_udp};
+use tidings::internal::net::{bind_tcp, bind_udp};
 use tidings_api::error::{CliError, ExitKind};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

@@ -6,9 +6,9 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-pub(crate) use tidings::fsync::sync_data;
-use tidings::fsync::sync_dir;
-use tidings::permissions::{private_dir, private_file};
+pub(crate) use tidings::internal::fsync::sync_data;
+use tidings::internal::fsync::sync_dir;
+use tidings::internal::permissions::{private_dir, private_file};
 
 /// Creates or truncates the file at `path`. Only this user can read a new file.
 pub(crate) fn create_file(path: &Path) -> io::Result<fs::File> {

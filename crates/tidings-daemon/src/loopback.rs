@@ -7,7 +7,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tidings::net::{address_argument, source_address};
+use tidings::internal::net::{address_argument, source_address};
 use tidings_api::bodies::LoopbackNotice;
 use tidings_api::text_format::format_truncated_list;
 

@@ -18,6 +18,8 @@ mod bounded_load_ring;
 mod dns_label;
 mod instance_drain;
 mod instance_index;
+#[doc(hidden)]
+pub mod internal;
 mod isolation;
 pub mod limit;
 mod load_balancer;

@@ -77,18 +77,15 @@ pub struct Registration {
     pub checked: Option<bool>,
     /// Extra data for clients of the Consul-compatible API. The agent writes this field. Parsing a
     /// registration skips it, because only that API needs it.
-    #[doc(hidden)]
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
-    pub consul: Option<serde_json::Value>,
+    pub(crate) consul: Option<serde_json::Value>,
     /// How an agent recognises the process that it has drained, so that the key alone can restore the drain.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drained_process: Option<serde_json::Value>,
+    pub(crate) drained_process: Option<serde_json::Value>,
     /// The IDs of the TTL checks that expired although an agent was waiting for heartbeats all the time. `None`
     /// if no check lacks a heartbeat, and before release 0.1.3.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expired_ttls: Option<Vec<String>>,
+    pub(crate) expired_ttls: Option<Vec<String>>,
 }
 
 /// The health of a service instance, as reported by its node.

@@ -5,21 +5,21 @@
 //! machine and the task that drives it.
 
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
-mod start;
+pub(crate) mod start;
 
-mod cluster_settings;
+pub(crate) mod cluster_settings;
 
-mod initial_state;
+pub(crate) mod initial_state;
 
-mod security_settings;
+pub(crate) mod security_settings;
 
-mod runtime_settings;
+pub(crate) mod runtime_settings;
 
 mod protocol_tuning;
 
 mod simulation_settings;
 
-mod safety_checks;
+pub(crate) mod safety_checks;
 
 pub(crate) mod starting_node;
 

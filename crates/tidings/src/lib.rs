@@ -62,6 +62,8 @@
 
 pub mod config;
 pub mod diagnostics;
+#[doc(hidden)]
+pub mod internal;
 pub mod membership;
 pub mod rate_limit;
 pub mod requests;
@@ -77,8 +79,7 @@ mod disk;
 mod driver;
 mod encryption;
 mod error;
-#[doc(hidden)]
-pub mod net;
+mod net;
 mod node;
 mod readers;
 mod runtime;
@@ -92,10 +93,6 @@ pub use tidings_core::{
 };
 
 pub use builder::Builder;
-#[doc(hidden)]
-pub use builder::starting_node::StartingNode;
-#[doc(hidden)]
-pub use disk::{fsync, installation::is_from_earlier_release, permissions, secret_file};
 pub use error::{Error, ErrorKind};
 pub use node::Node;
 pub use readers::events::{Events, Notice};

@@ -1,7 +1,5 @@
 //! Socket helpers that behave the same whatever the kernel's settings, such as `bindv6only` and
 //! `ip_nonlocal_bind`.
-//!
-//! They are public only so that the agent can share them, and are not part of the library's API.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};

@@ -9,27 +9,27 @@ mod lifecycle;
 
 mod write_state;
 
-mod read_state;
+pub(crate) mod read_state;
 
-mod change_watchers;
+pub(crate) mod change_watchers;
 
-mod service_discovery;
+pub(crate) mod service_discovery;
 
 mod maintenance;
 
-mod pubsub;
+pub(crate) mod pubsub;
 
 mod change_requests;
 
-mod shared_keys;
+pub(crate) mod shared_keys;
 
 mod join;
 
 mod administration;
 
-mod monitoring;
+pub(crate) mod monitoring;
 
-mod encryption_keys;
+pub(crate) mod encryption_keys;
 
 mod failure_simulation;
 

@@ -22,6 +22,7 @@ pub(crate) mod shared_directory;
 
 use std::sync::Arc;
 
+use self::directory_reader::DirectoryReader;
 use crate::driver::ResumableRead;
 use crate::error::Error;
 use crate::node::{Node, NodeKeepAliveGuard};
@@ -33,8 +34,6 @@ pub use tidings_services::{
 };
 
 pub use balancer::{Balancer, PickedInstance};
-#[doc(hidden)]
-pub use directory_reader::{DirectoryReader, DirectorySubscription};
 pub use drain::DrainReport;
 pub use live_instances::LiveService;
 pub use maintenance_mask::{NODE_MAINTENANCE_KEY, NODE_MAINTENANCE_REASON};

@@ -23,7 +23,8 @@
 
 pub(crate) mod link;
 pub(crate) mod reader;
-mod scope;
+pub(crate) mod scope;
+pub(crate) mod scoped_reads;
 pub(crate) mod store;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
@@ -40,12 +41,8 @@ use tokio::sync::watch;
 use self::link::{WriteFn, WriteResult};
 pub use self::reader::SharedReader;
 pub use self::scope::SharedListing;
-#[doc(hidden)]
-pub use self::scope::SharedScope;
-#[doc(hidden)]
-pub use self::store::{SavedMap, read_saved_records};
-#[doc(hidden)]
-pub use self::warnings::default_cluster_warning;
+use self::scope::SharedScope;
+use self::scoped_reads::{list_scope, scope_changed};
 use self::watchers::Subscription;
 use crate::driver::Command;
 use crate::error::Error;
@@ -159,12 +156,12 @@ impl SharedKeys {
     /// Returns the shared key `name`, or `None` if it does not exist.
     pub async fn get(&self, name: &str) -> Result<Option<SharedRecord>, Error> {
         SharedRecord::validate(name, b"")?;
-        Ok(self.list_scope(SharedScope::Key(name.to_owned())).await?.records.pop())
+        Ok(list_scope(self, SharedScope::Key(name.to_owned())).await?.records.pop())
     }
 
     /// Returns the shared keys whose names begin with `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<SharedListing, Error> {
-        self.list_scope(SharedScope::Prefix(prefix.to_owned())).await
+        list_scope(self, SharedScope::Prefix(prefix.to_owned())).await
     }
 
     /// Lists keys at once, even if the node is not ready. Returns `None` unless the node has a map that is complete,
@@ -213,7 +210,7 @@ impl SharedKeys {
 
     /// Waits until the [index](SharedListing::index) of `prefix` differs from `index`.
     pub async fn changed(&self, prefix: &str, index: u64) -> Result<(), Error> {
-        self.scope_changed(SharedScope::Prefix(prefix.to_owned()), index).await
+        scope_changed(self, SharedScope::Prefix(prefix.to_owned()), index).await
     }
 
     /// Waits until this node has the write of `name` with the given [`stamp`](SharedRecord::stamp), or a later one.
@@ -228,12 +225,6 @@ impl SharedKeys {
     /// Returns the node's readiness, the keepers and the size of the map.
     pub async fn status(&self) -> Result<SharedStatus, Error> {
         Ok(self.node.inspect_state(|view| view.core.shared_status()).await?.ok_or(SharedError::Disabled)?)
-    }
-
-    /// Returns what the node found in its data directory when it started.
-    #[doc(hidden)]
-    pub fn saved_map(&self) -> Result<SavedMap, Error> {
-        Ok(self.node.shared_link()?.saved_map)
     }
 
     /// Waits until this node's writes are confirmed, unless no peer takes part in the shared keys.
@@ -349,34 +340,6 @@ impl SharedKeys {
 
 fn to_writes(keys: &[(String, Value, u64)]) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
     keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags))
-}
-
-#[doc(hidden)]
-impl SharedKeys {
-    /// Like [`list`](Self::list).
-    pub async fn list_scope(&self, scope: SharedScope) -> Result<SharedListing, Error> {
-        self.read(move |core| scope.read(core)).await
-    }
-
-    /// Returns whatever the node has in `scope`, even if it is not ready.
-    pub async fn peek(&self, scope: SharedScope) -> Result<SharedListing, Error> {
-        self.node.inspect_state(move |view| scope.read(view.core)).await
-    }
-
-    /// Returns the index that [`peek`](Self::peek) would return, without copying any key.
-    pub async fn peek_index(&self, scope: SharedScope) -> Result<u64, Error> {
-        self.node.inspect_state(move |view| scope.index(view.core)).await
-    }
-
-    /// Like [`changed`](Self::changed).
-    pub async fn scope_changed(&self, scope: SharedScope, index: u64) -> Result<(), Error> {
-        self.wait_in(&scope.clone(), move |core| (scope.index(core) != index).then_some(())).await
-    }
-
-    /// Returns whether this run of the node can have issued `index`.
-    pub async fn is_own_index(&self, index: u64) -> Result<bool, Error> {
-        self.node.inspect_state(move |view| view.core.is_own_shared_index(index)).await
-    }
 }
 
 impl SharedWrite {

@@ -6,6 +6,7 @@
 //! collects their [`Answers`].
 
 pub(crate) mod cluster_queries;
+pub(crate) mod publish_receipt;
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
 // only tells each subscription which publishers have new messages, and the subscription fetches them in
@@ -38,16 +39,6 @@ pub enum Delivery {
     Gap(Gap),
     /// A query to answer. It is delivered only after [`Subscription::answer_queries`] was called.
     Query(Query),
-}
-
-/// The result of publishing a message, as the agent reports it.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy)]
-pub struct PublishReceipt {
-    /// The sequence number of the message.
-    pub seq: u64,
-    /// The sequence number of this node's latest message on the topic that was dropped early.
-    pub last_dropped_seq: Option<u64>,
 }
 
 /// A reader of the messages on one topic. Created by [`Node::subscribe`](crate::Node::subscribe).

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tidings::Node;
-use tidings::services::{BalancingStrategy, ClientKind, DirectoryReader, Label, Registration};
+use tidings::internal::DirectoryReader;
+use tidings::services::{BalancingStrategy, ClientKind, Label, Registration};
 use tidings::testing::Network;
 use tokio::runtime::{self, Runtime};
 use tokio::time::sleep;

@@ -37,7 +37,7 @@ const DAEMON_LAYERS: &[&str] = &[
 const LIBRARY_LAYERS: &[&str] = &[
     "disk encryption error net runtime seeds transport",
     "builder config diagnostics driver membership node rate_limit readers requests routing services shared testing topics",
-    "serde_impls",
+    "internal serde_impls",
 ];
 
 /// The path of a module within its crate.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidings::diagnostics::{
     AddressDiagnosis, ClockDifference, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis,
 };
-use tidings::net::address_argument;
+use tidings::internal::net::address_argument;
 use tidings_api::bodies::StatusBody;
 use tidings_daemon::config::AgentConfig;
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings::Node;
-use tidings::net::has_address;
+use tidings::internal::net::has_address;
 use tokio::time::sleep;
 
 /// How often the agent checks that this machine still has the IP addresses that it listens on.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tidings::Node;
 use tidings::diagnostics::Encryption;
+use tidings::internal::reload_keys_and_check_peers;
 use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_consul::DefinitionDirectory;
@@ -175,11 +176,10 @@ impl ConfigReloader<'_> {
         let to_cli_error = |error: tidings::Error| node_error_to_cli_error(&error);
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
         // The contents of the key, token and certificate files may have changed even if their paths have not.
-        let (have_keys_changed, lockout_warning) = self
-            .node
-            .reload_keys_and_check_peers(new_config.adopted_key.clone())
-            .await
-            .map_err(to_cli_error)?;
+        let (have_keys_changed, lockout_warning) =
+            reload_keys_and_check_peers(&self.node, new_config.adopted_key.clone())
+                .await
+                .map_err(to_cli_error)?;
         report.changed.extend(have_keys_changed.then(|| "key_file".to_owned()));
         report.warnings.extend(lockout_warning);
         if self.apply_consul_definitions(&consul_definitions.directory).await? {

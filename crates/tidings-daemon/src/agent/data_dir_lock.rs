@@ -10,7 +10,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use tidings::{Error, permissions};
+use tidings::Error;
+use tidings::internal::permissions;
 use tokio::time::{Instant, sleep};
 
 use crate::durable_fs::create_directory_durably;

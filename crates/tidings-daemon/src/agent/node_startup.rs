@@ -4,7 +4,8 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::{Builder, Error, Node, StartingNode};
+use tidings::internal::builder::{StartingNode, saved_seed_addresses, start_with_instances};
+use tidings::{Builder, Error, Node};
 use tidings_api::error::CliError;
 use tidings_consul::DefinitionDirectory;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ pub(super) async fn start_node(
         }
     }
     let saved = SavedAddresses::load(config);
-    let builder = builder.saved_seed_addresses(saved.seeds.clone());
+    let builder = saved_seed_addresses(builder, saved.seeds.clone());
     let mut is_state_full = false;
     let mut logged_obstacle = String::new();
     loop {
@@ -61,7 +62,7 @@ pub(super) async fn start_node(
             }
             instances.initial_registrations()
         };
-        let error = match builder.start_with_instances(restore).await {
+        let error = match start_with_instances(builder, restore).await {
             Ok(node) => return Ok((node, instances)),
             // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
             // key the node was about to refuse.

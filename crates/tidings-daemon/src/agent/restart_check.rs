@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tidings::diagnostics::DiskHealth;
-use tidings::shared::SharedScope;
+use tidings::internal::shared::{SharedScope, peek};
 use tidings::{Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
@@ -149,7 +149,7 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
 }
 
 async fn has_shared_keys(node: &Node) -> Result<bool, tidings::Error> {
-    Ok(!node.shared()?.peek(SharedScope::Prefix(String::new())).await?.records.is_empty())
+    Ok(!peek(&node.shared()?, SharedScope::Prefix(String::new())).await?.records.is_empty())
 }
 
 /// Binds the ports that have changed, all at once so that they cannot clash with each other.

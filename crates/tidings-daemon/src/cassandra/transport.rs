@@ -77,7 +77,7 @@ impl Transport {
         source_ip: IpAddr,
         advertise: Option<SocketAddr>,
     ) -> io::Result<Self> {
-        let listener = TcpListener::from_std(tidings::net::bind_tcp(listen)?)?;
+        let listener = TcpListener::from_std(tidings::internal::net::bind_tcp(listen)?)?;
         let mut reply_address = advertise.unwrap_or((source_ip, 0).into());
         if reply_address.port() == 0 {
             reply_address.set_port(listener.local_addr()?.port());

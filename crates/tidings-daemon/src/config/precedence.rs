@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tidings::diagnostics::Encryption;
-use tidings::net::is_local_ip;
+use tidings::internal::net::is_local_ip;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, print_warning};

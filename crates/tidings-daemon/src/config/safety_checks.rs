@@ -74,7 +74,7 @@ impl ResolvedConfig {
         let config = &self.config;
         config.api_token_file.is_some()
             && !config.http_addresses().is_empty()
-            && config.data_dir.as_deref().is_some_and(tidings::is_from_earlier_release)
+            && config.data_dir.as_deref().is_some_and(tidings::internal::is_from_earlier_release)
     }
 
     /// Another user of this machine could get around the API's protection by joining the cluster.

@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use tidings::shared::{SharedError, SharedScope};
+use tidings::internal::shared::{SharedScope, peek};
+use tidings::shared::SharedError;
 use tidings::{Error, Node};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -63,7 +64,7 @@ async fn wait_for_contact(node: &Node, interval: Duration) -> Result<(), Error> 
 
 async fn wait_for_first_key(node: &Node) -> Result<(), Error> {
     let shared = node.shared()?;
-    let listing = shared.peek(SharedScope::Prefix(String::new())).await?;
+    let listing = peek(&shared, SharedScope::Prefix(String::new())).await?;
     if listing.is_never_written {
         shared.changed("", listing.index).await?;
     }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use tidings::internal::{settled_membership, watch_registrations};
 use tidings::services::{Label, Registration};
 use tidings::{Event, EventKind, Node, Notice, Watch};
 use tidings_api::timestamps::unix_time_ms;
@@ -196,7 +197,7 @@ impl CatalogView {
     /// state. Returns a watch for later changes to service registrations.
     async fn resync(&self) -> Result<Watch, tidings::Error> {
         loop {
-            let mut watch = self.node.watch_registrations().await?;
+            let mut watch = watch_registrations(&self.node).await?;
             self.replace_directory_from_snapshot(watch.take_state());
             self.refresh_node_liveness(&mut watch).await?;
             if watch.is_synced() {
@@ -252,7 +253,7 @@ impl CatalogView {
         let read_at = SystemTime::now();
         let membership = loop {
             // Consul has no doubtful state, so a node that has just woken would show all its peers as failed.
-            let membership = self.node.settled_membership().await?;
+            let membership = settled_membership(&self.node).await?;
             read_count += 1;
             let mut may_be_outdated = false;
             while let Some(notice) = unconstrained(watch.next()).now_or_never().flatten() {

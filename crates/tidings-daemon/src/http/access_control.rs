@@ -192,7 +192,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 
 /// Logs a warning if a file that holds a secret is accessible to users who do not need it.
 fn warn_if_readable_by_others(file: &Path) {
-    if let Some(fix) = tidings::secret_file::permission_fix(file) {
+    if let Some(fix) = tidings::internal::secret_file::permission_fix(file) {
         let file = file.display();
         tracing::warn!("{file} contains a secret, but other users of this machine can access it: {fix}");
     }

@@ -8,9 +8,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use tidings::internal::{DirectoryReader, DirectorySubscription, status_without_digest};
 use tidings::services::{
-    Balancer, BalancingStrategy, Directory, DirectoryReader, DirectorySubscription, Instance, Label,
-    LookupState, Membership, ServiceName, ZonePreference,
+    Balancer, BalancingStrategy, Directory, Instance, Label, LookupState, Membership, ServiceName,
+    ZonePreference,
 };
 use tidings::{Error, Node};
 use tokio::sync::{Mutex, OnceCell, watch};
@@ -139,7 +140,7 @@ impl ServiceCatalog {
     /// after `ready_without_join_at`, unless it has found its cluster and is still joining.
     pub(crate) async fn is_ready(&self) -> Result<bool, Error> {
         let has_waited = self.ready_without_join_at.get().is_some_and(|ready_at| Instant::now() >= *ready_at);
-        let status = self.node.status_without_digest().await?;
+        let status = status_without_digest(&self.node).await?;
         Ok(status.joined || has_waited && !status.joining)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tidings::services::{Health, Registration};
 use tidings_api::bodies::health_check::HealthCheckResultBody;
+use tidings_services::internal::AgentFields as _;
 use tokio::time::Instant;
 
 use crate::services::health_check::{CheckError, CheckErrorKind, truncate_to_bytes};
@@ -335,7 +336,7 @@ impl InstanceState {
             // Only an operator decides about an instance in maintenance.
         } else if let Some(drain) = &self.drain {
             registration = registration.drained();
-            registration.drained_process = serde_json::to_value(&drain.process).ok();
+            registration.set_drained_process(serde_json::to_value(&drain.process).ok());
         } else if let Some(hostname) = self.missing_hostname() {
             registration = registration.failing(host_not_found_reason(hostname));
         } else {
@@ -345,7 +346,7 @@ impl InstanceState {
             truncate_to_bytes(&reason.replace(char::is_control, " "), MAX_REASON_BYTES).to_owned()
         });
         self.checks.describe_in(&mut registration);
-        registration.expired_ttls = self.unheard_ttls.observed_expiries(&self.checks);
+        registration.set_expired_ttls(self.unheard_ttls.observed_expiries(&self.checks));
         registration
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidings::diagnostics::DiskHealth;
+use tidings::internal::wait_for_write_propagation;
 use tidings::services::{DrainReport, Health, Label};
 use tidings::{Error, Node};
 use tidings_api::bodies::health_check::HealthCheckResultBody;
@@ -159,7 +160,7 @@ impl ServiceRegistry {
         if self.apply_request((service.clone(), id.clone()), drain).await?.is_none() {
             return Ok(None);
         }
-        self.node.wait_for_write_propagation(timeout).await.map(Some)
+        wait_for_write_propagation(&self.node, timeout).await.map(Some)
     }
 
     /// Applies a client's request to the instance `key`, and waits until the change is saved. Returns `None`

@@ -12,7 +12,7 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use tidings::net::has_address;
+use tidings::internal::net::has_address;
 
 /// The state of an instance's process at the time when the instance was drained. The agent detects a restart
 /// by comparing this with the current state.

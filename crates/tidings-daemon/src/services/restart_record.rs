@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tidings::services::Registration;
 use tidings_api::timestamps::saturating_millis;
 use tidings_consul::Status;
+use tidings_services::internal::AgentFields as _;
 
 use crate::durable_fs::create_file;
 use crate::services::local_instance::{InstanceKey, LocalInstance};
@@ -119,9 +120,8 @@ impl RestartRecord {
     /// Notes the expiries that an instance's last key reports, unless the instance was `saved` with a later heartbeat.
     pub(super) fn note_expired_ttls(&mut self, saved: &LocalInstance, published: &Registration) {
         // Earlier releases give a reason, but do not say which expiries they saw.
-        let is_reported = |id: &String| {
-            published.expired_ttls.as_ref().map_or(published.reason.is_some(), |ids| ids.contains(id))
-        };
+        let is_reported =
+            |id: &String| published.expired_ttls().map_or(published.reason.is_some(), |ids| ids.contains(id));
         self.expired.insert(saved.key(), saved.silent_check_ids().into_iter().filter(is_reported).collect());
     }
 

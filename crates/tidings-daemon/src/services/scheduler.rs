@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidings::Node;
-use tidings::net::has_address;
+use tidings::internal::net::has_address;
 use tidings_api::timestamps::unix_time_ms;
 use tidings_consul::Status;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidings::StartingNode;
 use tidings::diagnostics::DiskHealth;
+use tidings::internal::builder::StartingNode;
 use tidings::services::{Label, Registration};
 use tidings_api::timestamps::unix_time_ms;
 use tidings_consul::{DefinitionDirectory, Status};
+use tidings_services::internal::AgentFields as _;
 use tokio::time::timeout;
 
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
@@ -127,7 +128,7 @@ impl StartupInstances {
         for instance in saved.iter_mut().chain(unsaved) {
             if let Some(published) = published(instance) {
                 instance.keep_withdrawal(&published);
-                if !are_keys_newer || published.expired_ttls.is_some() {
+                if !are_keys_newer || published.expired_ttls().is_some() {
                     self.restart_record.note_expired_ttls(instance, &published);
                 }
             }
@@ -291,7 +292,10 @@ mod tests {
             passing.health = Health::Passing;
             let (service, id) = instance.key();
             let builder = Node::builder("ann").network(&Network::new());
-            let node = builder.start_with_instances(|_| vec![(service, id, passing)]).await.unwrap();
+            let node =
+                tidings::internal::builder::start_with_instances(builder, |_| vec![(service, id, passing)])
+                    .await
+                    .unwrap();
             instance.forget_heartbeats();
             let startup = StartupInstances { instances: vec![instance], ..StartupInstances::none() };
             let _registry = ServiceRegistry::start(node.clone(), startup).await.unwrap();

@@ -53,13 +53,6 @@ impl Builder {
         self
     }
 
-    /// Lets a seed count as answered once any port of its host has, for seeds that list ports where a node may run.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn seeds_are_hosts(self) -> Self {
-        Self { are_seeds_hosts: true, ..self }
-    }
-
     /// Sets the address on which the node listens for gossip, over both UDP and TCP. Port 0 picks a free
     /// port.
     ///
@@ -114,4 +107,10 @@ impl Builder {
         self.transport = Some(SingleUseTransport::new(transport));
         self
     }
+}
+
+/// Lets a seed count as answered once any port of its host has, for seeds that list ports where a node may run.
+#[must_use]
+pub fn seeds_are_hosts(builder: Builder) -> Builder {
+    Builder { are_seeds_hosts: true, ..builder }
 }

@@ -205,14 +205,6 @@ impl Builder {
         self
     }
 
-    /// Tells peers that this node runs in the Python package.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn in_python(mut self) -> Self {
-        self.node_description.python = true;
-        self
-    }
-
     /// Stores `error` for `start` to return, unless an earlier error is already stored.
     fn record_first_initial_state_error(&mut self, error: InitialStateError) {
         self.initial_state_error.get_or_insert(error);
@@ -318,4 +310,11 @@ fn publish_unhealthy_instance(core: &mut Gossiper, now: Time, key: Key, value: &
         core.announce(now, [(key, without_reason)])?;
     }
     Ok(())
+}
+
+/// Tells peers that this node runs in the Python package.
+#[must_use]
+pub fn in_python(mut builder: Builder) -> Builder {
+    builder.node_description.python = true;
+    builder
 }

@@ -28,17 +28,9 @@ impl Builder {
         self
     }
 
-    /// Turns off the warning about a blocked runtime, for the agent, whose users cannot act on it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_blocked_runtime_warning(mut self) -> Self {
-        self.warns_of_blocked_runtime = false;
-        self
-    }
-
     pub(super) async fn start_on_dedicated_thread(self) -> Result<Node, Error> {
         let (reply, result) = oneshot::channel();
-        let builder = self.without_blocked_runtime_warning();
+        let builder = without_blocked_runtime_warning(self);
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(builder.start_and_wait_until_ended(reply)),
             Err(error) => drop(reply.send(Err(Error::Thread(error)))),
@@ -49,7 +41,7 @@ impl Builder {
 
     async fn start_and_wait_until_ended(self, mut reply: oneshot::Sender<Result<Node, Error>>) {
         let result = tokio::select! {
-            result = self.start_on_current_runtime() => result,
+            result = self.start_on_current_runtime(|_| Vec::new()) => result,
             () = reply.closed() => return,
         };
         let ended = result.as_ref().ok().map(Node::ended);
@@ -59,4 +51,11 @@ impl Builder {
             ended.await;
         }
     }
+}
+
+/// Turns off the warning about a blocked runtime, for the agent, whose users cannot act on it.
+#[must_use]
+pub fn without_blocked_runtime_warning(mut builder: Builder) -> Builder {
+    builder.warns_of_blocked_runtime = false;
+    builder
 }

@@ -16,30 +16,6 @@ use crate::seeds;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Builder {
-    /// Fails if [`start`](Self::start) would refuse these settings as unsafe. Opens no socket and changes no file, so
-    /// the node may be running. A seed that does not resolve counts as another machine.
-    #[doc(hidden)]
-    pub async fn check_safety(&self) -> Result<(), Error> {
-        // Keys are read only for a directory that exists, so that settings can be checked on a machine without them.
-        let installation =
-            self.installation().filter(Installation::is_in_use).filter(|_| !self.has_piped_keys());
-        let key_source = self.active_key_source().filter(|_| installation.is_some());
-        let encryptor =
-            encryption::load_encryptor(key_source.as_ref(), &mut self.config.clone(), wall_clock_now())
-                .await?;
-        let check = |is_loopback_only| {
-            self.require_key(is_loopback_only)?;
-            let node = self.describe_keys(encryptor.as_ref(), is_loopback_only);
-            installation.as_ref().map_or(Ok(()), |installation| installation.check(&node).map(drop))
-        };
-        // DNS is asked only if its answer matters.
-        if check(true).is_ok() && check(false).is_ok() {
-            Ok(())
-        } else {
-            check(self.would_stay_on_loopback().await?)
-        }
-    }
-
     /// Returns whether a node with these listening and advertised addresses is out of other machines' reach.
     pub(super) fn is_loopback_only(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> bool {
         self.uses_sockets() && addresses.into_iter().all(|address| address.ip().to_canonical().is_loopback())
@@ -94,5 +70,28 @@ impl Builder {
             is_loopback_only,
             fingerprints: encryptor.map(Encryptor::fingerprints).unwrap_or_default(),
         }
+    }
+}
+
+/// Fails if [`start`](Builder::start) would refuse these settings as unsafe. Opens no socket and changes no file, so
+/// the node may be running. A seed that does not resolve counts as another machine.
+pub async fn check_safety(builder: &Builder) -> Result<(), Error> {
+    // Keys are read only for a directory that exists, so that settings can be checked on a machine without them.
+    let installation =
+        builder.installation().filter(Installation::is_in_use).filter(|_| !builder.has_piped_keys());
+    let key_source = builder.active_key_source().filter(|_| installation.is_some());
+    let encryptor =
+        encryption::load_encryptor(key_source.as_ref(), &mut builder.config.clone(), wall_clock_now())
+            .await?;
+    let check = |is_loopback_only| {
+        builder.require_key(is_loopback_only)?;
+        let node = builder.describe_keys(encryptor.as_ref(), is_loopback_only);
+        installation.as_ref().map_or(Ok(()), |installation| installation.check(&node).map(drop))
+    };
+    // DNS is asked only if its answer matters.
+    if check(true).is_ok() && check(false).is_ok() {
+        Ok(())
+    } else {
+        check(builder.would_stay_on_loopback().await?)
     }
 }

@@ -70,15 +70,6 @@ impl Builder {
         self
     }
 
-    /// Makes all data directories in `dir` belong to one installation, for nodes that merge each other's saved keys.
-    /// If the cluster changes encryption keys that came from memory, the nodes save the result there.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn installation_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.installation_dir = Some(dir.into());
-        self
-    }
-
     /// Allows other nodes to [request](crate::Node::request) changes to keys that match any of `patterns`. In
     /// a pattern, `*` matches any text, as in `config/*`.
     ///
@@ -105,4 +96,12 @@ impl Builder {
         self.request_handler = Some(ChangeRequestHandler::new(decide));
         self
     }
+}
+
+/// Makes all data directories in `dir` belong to one installation, for nodes that merge each other's saved keys.
+/// If the cluster changes encryption keys that came from memory, the nodes save the result there.
+#[must_use]
+pub fn installation_dir(mut builder: Builder, dir: impl Into<PathBuf>) -> Builder {
+    builder.installation_dir = Some(dir.into());
+    builder
 }

@@ -15,6 +15,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::Builder;
 use super::initial_state::{write_initial_keys, write_initial_state};
+use super::safety_checks::check_safety;
 use super::starting_node::StartingNode;
 use crate::diagnostics::doctor::{self, Diagnosis};
 use crate::disk::{Disk, RecoveredState, SavedPeers};
@@ -92,24 +93,12 @@ impl Builder {
         if self.has_dedicated_thread {
             Box::pin(self.start_on_dedicated_thread())
         } else {
-            Box::pin(self.start_on_current_runtime())
+            Box::pin(self.start_on_current_runtime(|_| Vec::new()))
         }
     }
 
-    pub(super) async fn start_on_current_runtime(self) -> Result<Node, Error> {
-        self.start_with_instances(|_| Vec::new()).await
-    }
-
-    /// Sets what the seeds' names resolved to in the previous run, for use while DNS is silent.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn saved_seed_addresses(self, saved_seed_addresses: seeds::SavedAnswers) -> Self {
-        Self { saved_seed_addresses, ..self }
-    }
-
     /// Starts the node on the current runtime, with the further instances that `restore` returns.
-    #[doc(hidden)]
-    pub async fn start_with_instances(
+    pub(super) async fn start_on_current_runtime(
         mut self,
         restore: impl FnOnce(&StartingNode<'_>) -> Vec<(Label, Label, Registration)>,
     ) -> Result<Node, Error> {
@@ -235,7 +224,7 @@ impl Builder {
             data_dir: self.data_dir.clone(),
             accepts_plaintext: self.encryption == Encryption::Accept,
         };
-        let (diagnosis, safety) = tokio::join!(doctor::diagnose(settings), self.check_safety());
+        let (diagnosis, safety) = tokio::join!(doctor::diagnose(settings), check_safety(&self));
         let mut diagnosis = diagnosis?;
         // The diagnosis has its own reports of unusable keys and files.
         diagnosis.faults.extend(safety.err().filter(|error| {
@@ -385,4 +374,18 @@ fn choose_rng_seed(configured: Option<u64>, is_in_memory: bool, name: &NodeName)
         None if is_in_memory => Ok(name.id().0),
         None => Ok(getrandom::u64()?),
     }
+}
+
+/// Sets what the seeds' names resolved to in the previous run, for use while DNS is silent.
+#[must_use]
+pub fn saved_seed_addresses(builder: Builder, saved_seed_addresses: seeds::SavedAnswers) -> Builder {
+    Builder { saved_seed_addresses, ..builder }
+}
+
+/// Starts the node on the current runtime, with the further instances that `restore` returns.
+pub async fn start_with_instances(
+    builder: Builder,
+    restore: impl FnOnce(&StartingNode<'_>) -> Vec<(Label, Label, Registration)>,
+) -> Result<Node, Error> {
+    builder.start_on_current_runtime(restore).await
 }

@@ -1,4 +1,4 @@
-//! What the Tidings agent needs to know to restore its instances. This is not part of the public API.
+//! What the Tidings agent needs to know to restore its instances.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,4 @@
 //! Flushes files and directories to stable storage, also on file systems that lack some of the calls for it.
-//!
-//! These functions are public only so that the agent can share them, and are not part of the library's API.
 
 use std::fs::File;
 use std::io;

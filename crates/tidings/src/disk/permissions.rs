@@ -1,7 +1,6 @@
 //! Keeps a data directory private to its user, because it holds values, messages and the credentials of checks.
 //!
-//! These functions are public only so that the agent can share them, and are not part of the library's API. On
-//! Windows, new files inherit the permissions of their directory.
+//! On Windows, new files inherit the permissions of their directory.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::path::Path;

@@ -24,7 +24,8 @@ use crate::seeds::{self, Seed};
 use crate::shared::link::{WriteFn, WriteResult};
 use crate::testing::fault_injection::FaultInjector;
 use crate::topics::cluster_queries::QueryReplyReceiver;
-use crate::topics::{PublishReceipt, StartPosition, SubscriptionInboxAndWakeup};
+use crate::topics::publish_receipt::PublishReceipt;
+use crate::topics::{StartPosition, SubscriptionInboxAndWakeup};
 
 /// A command from a `Node` handle to the driver. Most variants end with the channel for their reply.
 pub(crate) enum Command {

@@ -104,13 +104,6 @@ impl Node {
         Watch::new(self.commands.downgrade(), prefix.into(), WatchSource::Replicas).await
     }
 
-    /// Returns a [watch](Self::watch) of the keys under `service/` as lookups see them, for the agent's Consul
-    /// catalog. It may repeat a value, and its [position](Watch::position) has no meaning.
-    #[doc(hidden)]
-    pub async fn watch_registrations(&self) -> Result<Watch, Error> {
-        Watch::new(self.commands.downgrade(), Registration::PREFIX.to_owned(), WatchSource::Lookups).await
-    }
-
     /// Returns a reader of all events from now on: membership changes and writes, of every node.
     ///
     /// A reader that falls more than 4,096 events behind loses the oldest ones, and gets a
@@ -151,4 +144,10 @@ impl Node {
     pub async fn wait_for_silent(&self, check_interval: Duration) -> Result<UnresponsiveNodes, Error> {
         self.call_driver(|reply| Command::WaitForSilentNode(check_interval, reply)).await
     }
+}
+
+/// Returns a [watch](Node::watch) of the keys under `service/` as lookups see them, for the agent's Consul
+/// catalog. It may repeat a value, and its [position](Watch::position) has no meaning.
+pub async fn watch_registrations(node: &Node) -> Result<Watch, Error> {
+    Watch::new(node.commands.downgrade(), Registration::PREFIX.to_owned(), WatchSource::Lookups).await
 }

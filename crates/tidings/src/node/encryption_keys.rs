@@ -37,31 +37,11 @@ impl Node {
     /// - [`Error::DataDir`]: the new keys cannot be recorded in the data directory. The node keeps its current keys.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn reload_keys(&self) -> Result<bool, Error> {
-        let (has_changed, warning) = self.reload_keys_and_check_peers(None).await?;
+        let (has_changed, warning) = reload_keys_and_check_peers(self, None).await?;
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
         Ok(has_changed)
-    }
-
-    /// Does the same as [`reload_keys`](Self::reload_keys), but returns the warning instead of logging it.
-    /// `adopted_key` replaces the one from [`Builder::adopt_key`](crate::Builder::adopt_key).
-    #[doc(hidden)]
-    pub async fn reload_keys_and_check_peers(
-        &self,
-        adopted_key: Option<String>,
-    ) -> Result<(bool, Option<String>), Error> {
-        let Some(reload) = self.call_driver(Command::BeginKeyReload).await? else { return Ok((false, None)) };
-        let keys = self.runtime().run(reload.read()).await??;
-        let fingerprints = keys.fingerprints();
-        self.update_installation(move |installation| {
-            installation.admit_keys(fingerprints, adopted_key.as_deref())
-        })
-        .await?;
-        if !self.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await? {
-            return Ok((false, None));
-        }
-        Ok((true, self.inspect_state(|view| view.key_lockout_warning()).await?))
     }
 
     /// Sets whether this node requires encryption from all nodes, or also accepts unencrypted traffic. See
@@ -221,4 +201,23 @@ impl Node {
         let change = KeyChange::Remove(fingerprint.into());
         self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
     }
+}
+
+/// Does the same as [`reload_keys`](Node::reload_keys), but returns the warning instead of logging it.
+/// `adopted_key` replaces the one from [`Builder::adopt_key`](crate::Builder::adopt_key).
+pub async fn reload_keys_and_check_peers(
+    node: &Node,
+    adopted_key: Option<String>,
+) -> Result<(bool, Option<String>), Error> {
+    let Some(reload) = node.call_driver(Command::BeginKeyReload).await? else { return Ok((false, None)) };
+    let keys = node.runtime().run(reload.read()).await??;
+    let fingerprints = keys.fingerprints();
+    node.update_installation(move |installation| {
+        installation.admit_keys(fingerprints, adopted_key.as_deref())
+    })
+    .await?;
+    if !node.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await? {
+        return Ok((false, None));
+    }
+    Ok((true, node.inspect_state(|view| view.key_lockout_warning()).await?))
 }

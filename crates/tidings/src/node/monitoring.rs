@@ -29,13 +29,6 @@ impl Node {
         self.inspect_state(|view| view.status()).await
     }
 
-    /// Returns the [status](Self::status) with an empty digest. Computing the digest reads every value in the
-    /// cluster after each change, which the agent's probes and metrics must avoid.
-    #[doc(hidden)]
-    pub async fn status_without_digest(&self) -> Result<Status, Error> {
-        self.inspect_state(|view| view.status_without_digest()).await
-    }
-
     /// Returns whether this node has met a node with other encryption keys, or with none, in the last 30 seconds.
     /// Such a node may belong to the same cluster, so check this before you call [`found`](Self::found). The
     /// [status](Self::status) has the details.
@@ -77,20 +70,6 @@ impl Node {
         self.send_command(Command::SetWarnings(subject, warnings)).await
     }
 
-    /// Returns the size of this node's state as its [limits](crate::Builder::state_limits) count it, and then
-    /// those limits.
-    #[doc(hidden)]
-    pub async fn state_size_and_limits(&self) -> Result<(StateSize, StateSize), Error> {
-        self.inspect_state(|view| {
-            let config = view.core.config();
-            (
-                view.core.own_state_usage(view.now.moment),
-                StateSize { keys: config.max_keys, bytes: config.max_bytes },
-            )
-        })
-        .await
-    }
-
     /// Returns the counters of sent traffic and dropped messages. This is cheaper than
     /// [`status`](Self::status), whose cost grows with the number of nodes.
     ///
@@ -129,12 +108,6 @@ impl Node {
     /// This method is cancel safe, because it changes nothing.
     pub async fn seeds(&self) -> Result<Vec<SeedContact>, Error> {
         self.inspect_state(|view| view.seed_contacts()).await
-    }
-
-    /// Returns the seeds that have never answered and are no known members. It is public only for the agent.
-    #[doc(hidden)]
-    pub async fn unheard_seeds(&self) -> Result<Vec<String>, Error> {
-        self.inspect_state(|view| view.unheard_seeds().names).await
     }
 
     /// Returns the gossip exchanges that this node initiated recently, oldest first.
@@ -252,4 +225,28 @@ impl Node {
         older.sort_unstable();
         Ok(Trace { revision, arrivals, silent, older })
     }
+}
+
+/// Returns the [status](Node::status) with an empty digest. Computing the digest reads every value in the
+/// cluster after each change, which the agent's probes and metrics must avoid.
+pub async fn status_without_digest(node: &Node) -> Result<Status, Error> {
+    node.inspect_state(|view| view.status_without_digest()).await
+}
+
+/// Returns the size of this node's state as its [limits](crate::Builder::state_limits) count it, and then
+/// those limits.
+pub async fn state_size_and_limits(node: &Node) -> Result<(StateSize, StateSize), Error> {
+    node.inspect_state(|view| {
+        let config = view.core.config();
+        (
+            view.core.own_state_usage(view.now.moment),
+            StateSize { keys: config.max_keys, bytes: config.max_bytes },
+        )
+    })
+    .await
+}
+
+/// Returns the seeds that have never answered and are no known members.
+pub async fn unheard_seeds(node: &Node) -> Result<Vec<String>, Error> {
+    node.inspect_state(|view| view.unheard_seeds().names).await
 }

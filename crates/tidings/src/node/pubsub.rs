@@ -10,7 +10,8 @@ use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
 use crate::topics::cluster_queries::{self, Answers};
-use crate::topics::{PublishReceipt, StartPosition, Subscription};
+use crate::topics::publish_receipt::PublishReceipt;
+use crate::topics::{StartPosition, Subscription};
 
 /// # Topics and queries
 ///
@@ -51,22 +52,7 @@ impl Node {
     /// # Cancel safety
     /// The message may still be published if the future is dropped, so a retry can publish it twice.
     pub async fn publish(&self, topic: impl AsRef<str>, message: impl Into<Value>) -> Result<u64, Error> {
-        Ok(self.publish_with_receipt(topic, message).await?.seq)
-    }
-
-    /// Publishes like [`publish`](Self::publish), and also reports which messages were dropped early.
-    #[doc(hidden)]
-    pub async fn publish_with_receipt(
-        &self,
-        topic: impl AsRef<str>,
-        message: impl Into<Value>,
-    ) -> Result<PublishReceipt, Error> {
-        let topic = Topic::new(topic.as_ref())?;
-        let value = message.into();
-        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
-            Command::Publish(topic.clone(), value.clone(), reply)
-        })
-        .await
+        Ok(publish_with_receipt(self, topic, message).await?.seq)
     }
 
     /// Subscribes to the messages that any node publishes on `topic` from now on.
@@ -211,4 +197,18 @@ impl Node {
     pub async fn answer_query(&self, id: &str, answer: impl Into<Value>) -> Result<bool, Error> {
         cluster_queries::send_answer(&self.commands, id, answer.into()).await
     }
+}
+
+/// Publishes like [`publish`](Node::publish), and also reports which messages were dropped early.
+pub async fn publish_with_receipt(
+    node: &Node,
+    topic: impl AsRef<str>,
+    message: impl Into<Value>,
+) -> Result<PublishReceipt, Error> {
+    let topic = Topic::new(topic.as_ref())?;
+    let value = message.into();
+    node.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
+        Command::Publish(topic.clone(), value.clone(), reply)
+    })
+    .await
 }

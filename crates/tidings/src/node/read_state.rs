@@ -129,16 +129,6 @@ impl Node {
         self.inspect_state(|view| view.missing_members()).await
     }
 
-    /// Returns whether a missing member may be running, because it had not left. It is public only for the
-    /// agent.
-    #[doc(hidden)]
-    pub async fn may_miss_running_member(&self) -> Result<bool, Error> {
-        self.inspect_state(|view| {
-            view.missing_members().iter().any(|name| !view.stats.previously_departed.contains(name))
-        })
-        .await
-    }
-
     /// Returns the forgotten nodes for which this node still holds a death certificate, sorted by name. A
     /// node is forgotten after a long absence, or when it is [removed](Self::remove).
     ///
@@ -150,4 +140,12 @@ impl Node {
     pub async fn forgotten_nodes(&self) -> Result<Vec<ForgottenNode>, Error> {
         self.inspect_state(|view| view.core.forgotten_nodes(view.now.moment)).await
     }
+}
+
+/// Returns whether a missing member may be running, because it had not left.
+pub async fn may_miss_running_member(node: &Node) -> Result<bool, Error> {
+    node.inspect_state(|view| {
+        view.missing_members().iter().any(|name| !view.stats.previously_departed.contains(name))
+    })
+    .await
 }

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::rate_limit::{ExpiringCounters, RateLimit};
 use crate::services::balancer::Balancer;
 use crate::services::directory_reader::MembershipInputs;
-use crate::services::drain::DrainReport;
+use crate::services::drain::{DrainReport, wait_for_write_propagation};
 use crate::services::live_instances::LiveService;
 use crate::services::maintenance_mask::{MaintenanceMask, unmask};
 use crate::services::shared_directory::{WAKE_POLL_INTERVAL, WAKE_SETTLING_TIME};
@@ -144,7 +144,7 @@ impl Node {
         if !registration.is_drained() {
             self.write_drained_registrations(vec![(key, drained_value, lifetime)]).await?;
         }
-        let report = self.wait_for_write_propagation(timeout).await?;
+        let report = wait_for_write_propagation(self, timeout).await?;
         // Wait for the disk last, so that a slow disk does not delay the gossip.
         self.call_driver(Command::WaitUntilSaved).await?;
         Ok(report)
@@ -306,22 +306,6 @@ impl Node {
         Ok(inputs.build(members.iter()))
     }
 
-    /// Returns the [membership](Self::membership), but first gives the peers of a node that has just woken up to a
-    /// second to answer. It is public only for the agent.
-    #[doc(hidden)]
-    pub async fn settled_membership(&self) -> Result<Membership, Error> {
-        loop {
-            let read = self.inspect_state(|view| {
-                let is_settling = view.core.doubts_peer_after_waking(WAKE_SETTLING_TIME, view.now.moment);
-                (!is_settling).then(|| MembershipInputs::read_with_members(view))
-            });
-            if let Some((members, inputs)) = read.await? {
-                return Ok(inputs.build(members.iter()));
-            }
-            self.runtime().sleep(WAKE_POLL_INTERVAL).await?;
-        }
-    }
-
     /// Returns a rendezvous hashing ring of the currently live nodes, which assigns any key to one or more of
     /// them. A node that is [cut off](crate::services::LookupState::CutOff) keeps its last ring. To find out
     /// whether that is the case, take the ring from [`membership`](Self::membership).
@@ -405,5 +389,20 @@ impl Node {
         })
         .await?;
         self.call_driver(Command::WaitUntilSaved).await
+    }
+}
+
+/// Returns the [membership](Node::membership), but first gives the peers of a node that has just woken up to a
+/// second to answer.
+pub async fn settled_membership(node: &Node) -> Result<Membership, Error> {
+    loop {
+        let read = node.inspect_state(|view| {
+            let is_settling = view.core.doubts_peer_after_waking(WAKE_SETTLING_TIME, view.now.moment);
+            (!is_settling).then(|| MembershipInputs::read_with_members(view))
+        });
+        if let Some((members, inputs)) = read.await? {
+            return Ok(inputs.build(members.iter()));
+        }
+        node.runtime().sleep(WAKE_POLL_INTERVAL).await?;
     }
 }

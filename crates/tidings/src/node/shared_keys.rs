@@ -6,6 +6,7 @@ use super::Node;
 use crate::error::Error;
 use crate::shared::SharedKeys;
 use crate::shared::link::SharedLink;
+use crate::shared::store::SavedMap;
 
 /// # Shared keys
 impl Node {
@@ -21,4 +22,9 @@ impl Node {
     pub(crate) fn shared_link(&self) -> Result<&SharedLink, Error> {
         Ok(self.shared.shared_link.as_deref().ok_or(SharedError::Disabled)?)
     }
+}
+
+/// Returns which shared keys the node found in its data directory when it started.
+pub fn saved_map(node: &Node) -> Result<SavedMap, Error> {
+    Ok(node.shared_link()?.saved_map)
 }

@@ -26,7 +26,7 @@ mod outbox;
 mod page;
 mod part_count;
 mod parts;
-mod standby;
+pub(crate) mod standby;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -179,26 +179,6 @@ impl ExpiringCounters {
         Ok(())
     }
 
-    /// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use.
-    #[doc(hidden)]
-    pub async fn merge_saved(&self, node: &Node, data_dir: PathBuf) -> Result<(), Error> {
-        let name = node.name().clone();
-        let read = move || {
-            Disk::inspect_completed_writes(&data_dir, name)
-                .map_err(|source| Error::DataDir { path: data_dir, source })
-        };
-        let read_result = self.0.runtime.run(async { tokio::task::spawn_blocking(read).await }).await?;
-        let Some(saved) = read_result.map_err(|_| Error::Stopped)?? else { return Ok(()) };
-        let age = self.0.lock().clock.now().wall.since(saved.wall);
-        for (key, entry) in saved.entries {
-            if let Some(value) = entry.value.filter(|_| key.as_str().starts_with(SAVED_PREFIX)) {
-                let ttl = entry.expires.since(Moment::default()).checked_sub(age);
-                self.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL), None);
-            }
-        }
-        Ok(())
-    }
-
     /// Saves the changes that are still waiting, before `node` stops.
     pub(crate) async fn save_last_changes(node: &Node) {
         let Some(counters) = node.started_counters().get().cloned() else { return };
@@ -318,4 +298,23 @@ impl State {
 fn hash_key(key: &str) -> u64 {
     let digest: [u8; 32] = Sha256::digest(key).into();
     u64::from_be_bytes(*digest.first_chunk().expect("the digest is longer"))
+}
+
+/// Merges the counts that another node has saved in `data_dir`, which stays as it is, and may be in use.
+pub async fn merge_saved(counters: &ExpiringCounters, node: &Node, data_dir: PathBuf) -> Result<(), Error> {
+    let name = node.name().clone();
+    let read = move || {
+        Disk::inspect_completed_writes(&data_dir, name)
+            .map_err(|source| Error::DataDir { path: data_dir, source })
+    };
+    let read_result = counters.0.runtime.run(async { tokio::task::spawn_blocking(read).await }).await?;
+    let Some(saved) = read_result.map_err(|_| Error::Stopped)?? else { return Ok(()) };
+    let age = counters.0.lock().clock.now().wall.since(saved.wall);
+    for (key, entry) in saved.entries {
+        if let Some(value) = entry.value.filter(|_| key.as_str().starts_with(SAVED_PREFIX)) {
+            let ttl = entry.expires.since(Moment::default()).checked_sub(age);
+            counters.0.merge(&value, ttl.filter(|ttl| *ttl <= Lifetime::MAX_TTL), None);
+        }
+    }
+    Ok(())
 }

@@ -13,6 +13,7 @@ use tidings_services::limit::{Ledger, Membership, PeerLedger, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
+use crate::node::monitoring::status_without_digest;
 use crate::node::{Node, WeakNode};
 use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
 use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
@@ -124,7 +125,7 @@ impl RateLimitSyncTask {
         limits: &RateLimitRegistry,
     ) -> Result<NodeCountForNewLimits, Error> {
         if !self.has_joined {
-            self.has_joined = self.upgrade_node()?.status_without_digest().await?.joined;
+            self.has_joined = status_without_digest(&self.upgrade_node()?).await?.joined;
         }
         if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
             return Ok(NodeCountForNewLimits::NotNeeded);

@@ -14,8 +14,7 @@ use crate::error::Error;
 use crate::node::{Node, WeakNode};
 use crate::services::shared_directory::{Scope, SharedDirectory};
 
-/// A handle to a node's service directory, which does not keep the node running. It is public only for the agent.
-#[doc(hidden)]
+/// A handle to a node's service directory, which does not keep the node running.
 #[derive(Debug, Clone)]
 pub struct DirectoryReader {
     node: WeakNode,
@@ -23,7 +22,6 @@ pub struct DirectoryReader {
 }
 
 /// Reports when a lookup may have a new result. Created by [`DirectoryReader::subscribe`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct DirectorySubscription {
     reader: DirectoryReader,

@@ -86,7 +86,7 @@ impl Node {
             return Ok(());
         }
         self.write_drained_registrations(to_drain).await?;
-        self.wait_for_write_propagation(DRAIN_ON_LEAVE_TIMEOUT).await.map(drop)
+        wait_for_write_propagation(self, DRAIN_ON_LEAVE_TIMEOUT).await.map(drop)
     }
 
     /// Publishes the registrations that mark service instances as drained (out of service). Each keeps the
@@ -110,32 +110,6 @@ impl Node {
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::Announce(pairs.clone(), reply))
             .await
             .map(drop)
-    }
-
-    /// Waits up to `timeout` until lookups on all live nodes show this node's current registrations, and
-    /// reports which ones do. The agent, which publishes its drains itself, uses this in place of
-    /// [`drain`](Self::drain).
-    #[doc(hidden)]
-    pub async fn wait_for_write_propagation(&self, timeout: Duration) -> Result<DrainReport, Error> {
-        let confirmed = ConfirmedNodes::new(BTreeSet::from([self.name().clone()]));
-        tokio::select! {
-            biased;
-            result = self.confirm_by_receipts(&confirmed) => result?,
-            result = self.confirm_by_query(&confirmed, timeout) => result?,
-        }
-        let confirmed = confirmed.into_inner();
-        let known_by = confirmed.iter().filter(|name| *name != self.name()).cloned().collect();
-        let mut unreached = self.peers_out_of_reach().await?;
-        unreached.retain(|name| !confirmed.contains(name));
-        let (mut silent, older) = self
-            .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &confirmed)
-            })
-            .await?;
-        silent.extend(unreached);
-        silent.sort_unstable();
-        silent.dedup();
-        Ok(DrainReport { known_by, silent, older })
     }
 
     /// Returns the peers that may well be running, although this node has not joined them or is isolated.
@@ -192,4 +166,29 @@ impl Node {
             self.send_command(Command::RequestHealthReceipts(pending)).await?;
         }
     }
+}
+
+/// Waits up to `timeout` until lookups on all live nodes show this node's current registrations, and
+/// reports which ones do. The agent, which publishes its drains itself, uses this in place of
+/// [`drain`](Node::drain).
+pub async fn wait_for_write_propagation(node: &Node, timeout: Duration) -> Result<DrainReport, Error> {
+    let confirmed = ConfirmedNodes::new(BTreeSet::from([node.name().clone()]));
+    tokio::select! {
+        biased;
+        result = node.confirm_by_receipts(&confirmed) => result?,
+        result = node.confirm_by_query(&confirmed, timeout) => result?,
+    }
+    let confirmed = confirmed.into_inner();
+    let known_by = confirmed.iter().filter(|name| *name != node.name()).cloned().collect();
+    let mut unreached = node.peers_out_of_reach().await?;
+    unreached.retain(|name| !confirmed.contains(name));
+    let (mut silent, older) = node
+        .inspect_state(move |view| {
+            cluster_queries::split_non_responders_by_query_support(view.core, view.now, &confirmed)
+        })
+        .await?;
+    silent.extend(unreached);
+    silent.sort_unstable();
+    silent.dedup();
+    Ok(DrainReport { known_by, silent, older })
 }

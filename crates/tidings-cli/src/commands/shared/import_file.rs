@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use serde::Deserialize;
-use tidings::shared::{SharedRecord, read_saved_records};
+use tidings::internal::shared::read_saved_records;
+use tidings::shared::SharedRecord;
 use tidings_api::bodies::ValueBody;
 use tidings_api::bodies::shared_keys::{ImportedKeyBody, SharedImportBody, SharedKeyBody};
 use tidings_api::user_input::{decode_text_file, read_file, read_limited};

@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
-use tidings::shared::SharedScope;
+use tidings::internal::shared::{SharedScope, peek, peek_index};
 use tidings_consul::{KvRequest, ReadRequest};
 use tokio::time::Instant;
 
@@ -61,7 +61,7 @@ impl ConsulApi {
 
     async fn refuse_if_held(&self, request: &KvRequest) -> Result<(), Problem> {
         for key in [request.key.clone()].into_iter().chain(kv_path::clean_key(&request.key)) {
-            if !self.app_state.node.shared()?.peek(scope_of(request, key)).await?.records.is_empty() {
+            if !peek(&self.app_state.node.shared()?, scope_of(request, key)).await?.records.is_empty() {
                 let detail =
                     "a Consul client asked for shared keys that this agent has, but does not serve to it";
                 let fix = "turn on the agent's `consul_kv` setting";
@@ -128,7 +128,7 @@ impl ConsulApi {
     /// Reads `scope`, and gives an empty answer the index of the [`WHOLE_STORE`].
     async fn read_kv_scope(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
         // This index is read first, because a later one could cover a key that the answer lacks.
-        let store_index = self.app_state.node.shared()?.peek_index(WHOLE_STORE).await?;
+        let store_index = peek_index(&self.app_state.node.shared()?, WHOLE_STORE).await?;
         let mut read = self.app_state.read_shared(scope).await?;
         if read.listing.records.is_empty() {
             read.listing.index = read.listing.index.max(store_index);

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidings::shared::default_cluster_warning;
+use tidings::internal::shared::default_cluster_warning;
 use tidings::{Member, MemberState};
 use tidings_api::bodies::shared_keys::SharedStatusBody;
 use tidings_api::bodies::{self, LeaveResponseBody, NodeStateBody, SeedBody, StatusBody};

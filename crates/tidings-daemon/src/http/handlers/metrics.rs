@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use cpu_time::ProcessTime;
 use tidings::diagnostics::{DiskHealth, Status, Traffic};
+use tidings::internal::{state_size_and_limits, status_without_digest};
 use tidings::membership::UnreachableCause;
 use tidings::services::{Health, Label};
 use tidings::shared::SharedStatus;
@@ -96,7 +97,7 @@ pub(crate) async fn get_metrics(
     let is_openmetrics =
         accept_values.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
     let mut writer = MetricsWriter { text: String::new(), is_openmetrics };
-    let mut status = state.node.status_without_digest().await?;
+    let mut status = status_without_digest(&state.node).await?;
     status.disk = state.registry.disk_health(status.disk);
     let key_count = state.node.members().await?.iter().map(|member| member.keys as u64).sum();
     add_membership_metrics(
@@ -106,7 +107,7 @@ pub(crate) async fn get_metrics(
         key_count,
     );
     add_activity_metrics(&mut writer, &status, &state);
-    add_state_size_metrics(&mut writer, state.node.state_size_and_limits().await?);
+    add_state_size_metrics(&mut writer, state_size_and_limits(&state.node).await?);
     add_shared_key_metrics(&mut writer, &state.node.shared()?.status().await?);
     add_service_metrics(&mut writer, state.registry.list_instance_health().await);
     #[cfg(feature = "cassandra")]

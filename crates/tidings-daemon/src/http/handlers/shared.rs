@@ -13,7 +13,8 @@ use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Value;
-use tidings::shared::{SharedRecord, SharedScope, SharedWrite};
+use tidings::internal::shared::{SharedScope, is_own_index, saved_map};
+use tidings::shared::{SharedRecord, SharedWrite};
 use tidings_api::bodies::shared_keys::{
     SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
 };
@@ -88,7 +89,7 @@ pub(crate) async fn list_shared_keys(
     let may_have_seen_keys = !index.is_multiple_of(1_000);
     if listing.index == UNWRITTEN_INDEX
         && may_have_seen_keys
-        && !state.node.shared()?.is_own_index(index).await?
+        && !is_own_index(&state.node.shared()?, index).await?
     {
         let detail = "this agent has never seen the keys that were read with that index, so they may be lost";
         let fix = "keep those keys, and start a node that has them or import a backup; to start over, \
@@ -100,7 +101,7 @@ pub(crate) async fn list_shared_keys(
         keys: listing.records.iter().map(SharedKeyBody::from).collect(),
         warning: warning.map(str::to_owned),
         never_written: listing.is_never_written,
-        unusable_map: describe_unusable_map(state.node.shared()?.saved_map()?, &listing).map(str::to_owned),
+        unusable_map: describe_unusable_map(saved_map(&state.node)?, &listing).map(str::to_owned),
         hint: state.listing_hint(&prefix, &listing).await,
     };
     Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response())

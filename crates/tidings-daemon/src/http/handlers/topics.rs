@@ -14,7 +14,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::topics::{Delivery, PublishReceipt, Subscription};
+use tidings::internal::{PublishReceipt, publish_with_receipt};
+use tidings::topics::{Delivery, Subscription};
 use tidings_api::bodies::topics::{
     CUT_OFF_EVENT, DeliveryBody, IN_CONTACT_EVENT, PublishReceiptBody, QueryResultBody, TopicBody,
 };
@@ -100,7 +101,7 @@ pub(crate) async fn publish(
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
     let cut_off = state.catalog.is_cut_off().await?;
-    let result = state.node.publish_with_receipt(&topic, message).await;
+    let result = publish_with_receipt(&state.node, &topic, message).await;
     let PublishReceipt { seq, last_dropped_seq } = result
         .inspect_err(|error| state.publish_refusals.record(error))
         .map_err(Problem::from_publish_error)?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
 use rustix::process::umask;
-use tidings::net::bind_tcp;
+use tidings::internal::net::bind_tcp;
 use tidings_api::listen_address::{ApiAddress, format_unix_socket_url};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 

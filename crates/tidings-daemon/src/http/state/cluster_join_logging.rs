@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings::internal::status_without_digest;
 use tokio::time::{Instant, sleep};
 
 use crate::http::state::AppState;
@@ -16,7 +17,7 @@ pub(crate) async fn log_join_progress(state: Arc<AppState>) {
     let mut poll_interval = Duration::from_millis(50);
     let mut next_warning_after = Duration::from_secs(5);
     loop {
-        let Ok(status) = state.node.status_without_digest().await else { return };
+        let Ok(status) = status_without_digest(&state.node).await else { return };
         if status.joined {
             state.event_log.mark_joined();
             // The first node of a cluster has no other node to join.

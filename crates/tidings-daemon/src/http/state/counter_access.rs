@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidings::Error;
+use tidings::internal::counters::{MAX_TAKEOVER_DELAY, has_pages, stand_by};
 use tidings::rate_limit::ExpiringCounters;
 use tokio::time::{Instant, sleep_until};
 
@@ -31,9 +32,8 @@ impl AppState {
             ));
         }
         // The agent may have lost its counts in a restart, and would then admit blocked clients.
-        if membership.nodes().len() > 1 && !ExpiringCounters::has_pages(&self.node).await? {
-            sleep_until(*self.joined_at.get_or_init(Instant::now) + ExpiringCounters::MAX_TAKEOVER_DELAY)
-                .await;
+        if membership.nodes().len() > 1 && !has_pages(&self.node).await? {
+            sleep_until(*self.joined_at.get_or_init(Instant::now) + MAX_TAKEOVER_DELAY).await;
         }
         Ok(self.node.expiring_counters().await?)
     }
@@ -44,5 +44,5 @@ pub(crate) async fn keep_counts(state: Arc<AppState>) -> Result<(), Error> {
     // Counters that started before the join could still be merging its pages when the first request arrives.
     state.node.joined().await?;
     state.joined_at.get_or_init(Instant::now);
-    ExpiringCounters::stand_by(&state.node).await
+    stand_by(&state.node).await
 }

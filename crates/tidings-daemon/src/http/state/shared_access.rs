@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use tidings::Error;
-use tidings::shared::{SharedError, SharedKeys, SharedListing, SharedScope, SharedWrite};
+use tidings::internal::shared::{SharedScope, is_own_index, list_scope, peek, peek_index, scope_changed};
+use tidings::internal::{may_miss_running_member, unheard_seeds};
+use tidings::shared::{SharedError, SharedKeys, SharedListing, SharedWrite};
 use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -44,12 +46,12 @@ impl AppState {
             return Ok(());
         }
         let shared = self.node.shared()?;
-        let index = shared.peek_index(scope.clone()).await?;
-        if known_index < index && shared.is_own_index(known_index).await? {
+        let index = peek_index(&shared, scope.clone()).await?;
+        if known_index < index && is_own_index(&shared, known_index).await? {
             return Ok(());
         }
         let wait = if known_index == index { wait } else { wait.min(FOREIGN_INDEX_WAIT) };
-        self.block_on_shared(wait, shared.scope_changed(scope.clone(), index)).await.map(drop)
+        self.block_on_shared(wait, scope_changed(&shared, scope.clone(), index)).await.map(drop)
     }
 
     /// Lists the shared keys in `scope`.
@@ -59,15 +61,15 @@ impl AppState {
             && self.is_ready().await?
             && shared.status().await?.is_holder
         {
-            let listing = shared.peek(scope.clone()).await?;
+            let listing = peek(&shared, scope.clone()).await?;
             let warning =
                 "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
             return Ok(SharedRead { listing, warning: Some(warning) });
         }
-        match shared.list_scope(scope.clone()).await {
+        match list_scope(&shared, scope.clone()).await {
             Ok(listing) => Ok(SharedRead { listing, warning: self.staleness_warning().await? }),
             Err(error @ Error::Shared(SharedError::NotJoined)) => {
-                let seeds = self.node.unheard_seeds().await?.join(", ");
+                let seeds = unheard_seeds(&self.node).await?.join(", ");
                 let cause = if seeds.is_empty() { seeds } else { format!(" (no answer from {seeds})") };
                 let fix = error.suggested_fix().unwrap_or_default();
                 Err(Problem::new(ProblemKind::SharedKeysUnknown, format!("{error}{cause}"), &fix))
@@ -139,7 +141,7 @@ impl AppState {
     async fn is_only_participant(&self) -> Result<bool, Error> {
         Ok(!self.node.shared()?.status().await?.has_peers
             && self.catalog.state_gaps().await?.has_joined
-            && !self.node.may_miss_running_member().await?)
+            && !may_miss_running_member(&self.node).await?)
     }
 
     /// Waits for `event` as a blocking query, and returns whether it came within `wait`.

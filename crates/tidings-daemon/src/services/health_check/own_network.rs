@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tidings::net::{is_local_ip, source_address};
+use tidings::internal::net::{is_local_ip, source_address};
 use tidings::{Error, MemberState, Node};
 use tokio::time::{Instant, sleep};
 

@@ -3,6 +3,7 @@
 
 use tidings::services::{Health, Registration};
 use tidings_api::bodies::health_check::HealthCheckResultBody;
+use tidings_services::internal::AgentFields as _;
 use tokio::time::Instant;
 
 use super::consul::ConsulChecks;
@@ -229,7 +230,7 @@ impl Checks {
             Self::Consul(checks) => !checks.instance().checks().is_empty(),
         });
         if let Self::Consul(checks) = self {
-            registration.consul = Some(checks.to_visible_instance().consul_field_json());
+            *registration.consul_mut() = Some(checks.to_visible_instance().consul_field_json());
         }
     }
 

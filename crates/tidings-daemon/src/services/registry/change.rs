@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use tidings::services::{Health, Registration};
 use tidings::{Error, WriteError};
+use tidings_services::internal::AgentFields as _;
 use tokio::sync::MutexGuard;
 
 use super::entries::RegistryEntries;
@@ -216,7 +217,7 @@ impl<'a> Change<'a> {
             bare.health = Health::Failing;
             bare.doubtful = false;
             bare.inconclusive = false;
-            bare.consul = None;
+            *bare.consul_mut() = None;
             // The first refusal is the one to report.
             let _ = self.publish(key, &bare).await;
         }
@@ -270,8 +271,8 @@ impl ServiceRegistry {
 fn strip_health_details(registration: &Registration) -> Registration {
     let mut stripped = registration.clone();
     stripped.reason = None;
-    stripped.expired_ttls = None;
-    let checks = stripped.consul.as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
+    stripped.set_expired_ttls(None);
+    let checks = stripped.consul_mut().as_mut().and_then(|consul| consul.get_mut("Checks")?.as_array_mut());
     // Each check is `[id, name, status, output]`.
     for output in checks.into_iter().flatten().filter_map(|check| check.get_mut(3)) {
         *output = "".into();

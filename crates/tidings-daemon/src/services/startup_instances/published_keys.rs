@@ -5,6 +5,7 @@
 
 use tidings::services::{Health, Registration};
 use tidings_api::timestamps::unix_time_ms;
+use tidings_services::internal::AgentFields as _;
 
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
@@ -20,7 +21,7 @@ impl LocalInstance {
         {
             // A node that leaves drains its instances too, but names no process.
             let process =
-                published.drained_process.clone().and_then(|json| serde_json::from_value(json).ok());
+                published.drained_process().cloned().and_then(|json| serde_json::from_value(json).ok());
             self.drain_state =
                 process.filter(|process: &DrainedProcessState| !process.is_from_earlier_boot());
         }
@@ -40,7 +41,7 @@ impl LocalInstance {
         };
         self.set_maintenance(is_in_maintenance(published));
         self.drain_state.take_if(|_| !published.is_drained());
-        for check_id in published.expired_ttls.iter().flatten() {
+        for check_id in published.expired_ttls().unwrap_or_default() {
             if !self.silent_check_ids().contains(check_id) {
                 self.expire_ttl(check_id, unix_time_ms());
             }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use tidings::internal::counters::{merge_saved, stand_by};
 use tidings::rate_limit::ExpiringCounters;
 use tidings::testing::Network;
 use tidings::{Builder, Error, ErrorKind, Lifetime, Node};
@@ -149,7 +150,7 @@ async fn counts_from_another_directory_reach_all_nodes_once() {
     sleep(2 * MINUTE).await;
     let (nodes, counters) = start_cluster(&network, 3).await;
     for index in [0, 0, 1] {
-        counters[index].merge_saved(&nodes[index], dir.path().to_owned()).await.unwrap();
+        merge_saved(&counters[index], &nodes[index], dir.path().to_owned()).await.unwrap();
         sleep(3 * SECOND).await;
     }
     for counters in &counters {
@@ -352,7 +353,7 @@ async fn a_node_on_standby_steps_in_only_for_the_last_counting_node() {
     let network = Network::new();
     let idle = builder(&network, 0).start().await.unwrap();
     let node = idle.clone();
-    let standby = tokio::spawn(async move { ExpiringCounters::stand_by(&node).await });
+    let standby = tokio::spawn(async move { stand_by(&node).await });
     let (first, counters) = start(builder(&network, 1)).await;
     counters.increment("brief", 1, 3 * SECOND).unwrap();
     sleep(10 * SECOND).await;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use tidings::services::{
-    BalancingStrategy, Directory, DirectoryReader, Instance, Label, Registration, Services,
-};
+use tidings::internal::DirectoryReader;
+use tidings::services::{BalancingStrategy, Directory, Instance, Label, Registration, Services};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Lifetime, Node};
 use tokio::time::{sleep, timeout};

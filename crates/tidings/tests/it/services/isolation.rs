@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use tidings::internal::settled_membership;
 use tidings::services::{Instance, Label, LookupState, Registration, Services};
 use tidings::testing::{Network, NetworkFaults};
 use tidings::{Member, MemberState, Node};
@@ -231,7 +232,7 @@ async fn directory_trusts_the_peers_of_a_node_that_wakes_as_soon_as_they_answer(
     sleep(Duration::from_secs(6)).await;
     drop(pause);
     assert_eq!(cluster.services.directory().await.unwrap().membership().state(), LookupState::CutOff);
-    assert_eq!(cluster.nodes[0].settled_membership().await.unwrap().state(), LookupState::Normal);
+    assert_eq!(settled_membership(&cluster.nodes[0]).await.unwrap().state(), LookupState::Normal);
     assert_eq!(cluster.services.directory().await.unwrap().membership().state(), LookupState::Normal);
 }
 

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidings::shared::{SharedError, SharedRecord, read_saved_records};
+use tidings::internal::shared::read_saved_records;
+use tidings::shared::{SharedError, SharedRecord};
 use tidings::testing::Network;
 use tidings::{Builder, Error, Node, Value};
 use tokio::time::{Instant, sleep, timeout};

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
-use tidings::shared::read_saved_records;
+use tidings::internal::shared::read_saved_records;
 
 use super::start_pair;
 use crate::harness::process::Process;

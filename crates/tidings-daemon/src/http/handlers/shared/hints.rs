@@ -1,6 +1,7 @@
 //! Explains answers about shared keys that are correct, but probably not what the user wanted.
 
-use tidings::shared::{SavedMap, SharedListing, SharedScope, default_cluster_warning};
+use tidings::internal::shared::{SavedMap, SharedScope, default_cluster_warning, peek};
+use tidings::shared::SharedListing;
 use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix};
 use tidings_api::text_format::shell_quote;
 
@@ -14,7 +15,7 @@ pub(super) const NOTHING_DELETED: &str = "this agent has never seen that name: g
 impl AppState {
     /// Points to the shared key `name` if it exists, for a request about an owned key.
     pub(crate) async fn shared_namesake_hint(&self, name: &str, command: &str) -> Option<String> {
-        let listing = self.node.shared().ok()?.peek(SharedScope::Key(name.to_owned())).await.ok()?;
+        let listing = peek(&self.node.shared().ok()?, SharedScope::Key(name.to_owned())).await.ok()?;
         (!listing.records.is_empty()).then(|| describe_shared_namesake(name, command))
     }
 

@@ -1,5 +1,7 @@
 //! Results, edits, checks that cannot run, and automatic removal.
 
+use tidings_services::internal::AgentFields as _;
+
 use super::*;
 
 #[test]
@@ -126,7 +128,7 @@ fn check_that_cannot_run_makes_the_instance_doubtful_until_it_passes() {
             assert!(warnings.len() == 1 && warnings[0].contains("no name server"), "{warnings:?}");
         }
         assert!(web.published.inconclusive);
-        if let Some(consul) = &web.published.consul {
+        if let Some(consul) = web.published.consul() {
             assert_eq!(consul["Checks"][0][2], "critical");
         }
         web.advance(2 * REMOVE_AFTER);

@@ -1,5 +1,7 @@
 //! The rules that end a drain.
 
+use tidings_services::internal::AgentFields as _;
+
 use super::*;
 use crate::services::ttl_heartbeat::SUSPENDED_CHECK_OUTPUT;
 
@@ -121,7 +123,7 @@ fn expiry_before_an_upgrade_still_counts_for_a_drain() {
     for api in BOTH_APIS {
         let mut web = Fixture::live(api, Ttl(60));
         web.advance(seconds(61));
-        web.published.expired_ttls = None;
+        web.published.set_expired_ttls(None);
         web.restart_agent();
         web.drain();
         web.succeed();

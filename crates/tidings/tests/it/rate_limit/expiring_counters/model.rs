@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidings::internal::counters::merge_saved;
 use tidings::rate_limit::ExpiringCounters;
 use tidings::testing::Network;
 use tidings::{Error, MemberState, Node};
@@ -92,7 +93,7 @@ impl Cluster {
                 fs::read_dir(&host.dir).unwrap().map(|slot| slot.unwrap().path()).collect();
             slots.sort();
             for other in slots.into_iter().filter(|other| *other != data_dir) {
-                counters.merge_saved(&node, other).await.unwrap();
+                merge_saved(&counters, &node, other).await.unwrap();
             }
             host.processes.insert(slot, (node, counters));
         }

@@ -1,0 +1,47 @@
+//! Hooks for the agent, the command line and the Python package. They may change in any release.
+//!
+//! Each hook is defined beside its feature. They are free functions, because a method, even that of an extension
+//! trait, would appear in the API reference of its type.
+
+pub use crate::disk::installation::is_from_earlier_release;
+pub use crate::disk::{fsync, permissions, secret_file};
+pub use crate::node::change_watchers::watch_registrations;
+pub use crate::node::encryption_keys::reload_keys_and_check_peers;
+pub use crate::node::monitoring::{state_size_and_limits, status_without_digest, unheard_seeds};
+pub use crate::node::pubsub::publish_with_receipt;
+pub use crate::node::read_state::may_miss_running_member;
+pub use crate::node::service_discovery::settled_membership;
+pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
+pub use crate::services::drain::wait_for_write_propagation;
+pub use crate::topics::publish_receipt::PublishReceipt;
+
+/// Further settings of a [`Builder`](crate::Builder), and other ways to use one.
+pub mod builder {
+    pub use crate::builder::cluster_settings::seeds_are_hosts;
+    pub use crate::builder::initial_state::in_python;
+    pub use crate::builder::runtime_settings::without_blocked_runtime_warning;
+    pub use crate::builder::safety_checks::check_safety;
+    pub use crate::builder::security_settings::installation_dir;
+    pub use crate::builder::start::{saved_seed_addresses, start_with_instances};
+    pub use crate::builder::starting_node::StartingNode;
+}
+
+/// Ways to keep the counts of [`ExpiringCounters`](crate::rate_limit::ExpiringCounters) when their nodes are gone.
+pub mod counters {
+    pub use crate::rate_limit::counters::merge_saved;
+    pub use crate::rate_limit::counters::standby::{MAX_TAKEOVER_DELAY, has_pages, stand_by};
+}
+
+/// Socket helpers.
+pub mod net {
+    pub use crate::net::{address_argument, bind_tcp, bind_udp, has_address, is_local_ip, source_address};
+}
+
+/// Further reads of the [shared keys](crate::shared), and of their files.
+pub mod shared {
+    pub use crate::node::shared_keys::saved_map;
+    pub use crate::shared::scope::SharedScope;
+    pub use crate::shared::scoped_reads::{is_own_index, list_scope, peek, peek_index, scope_changed};
+    pub use crate::shared::store::{SavedMap, read_saved_records};
+    pub use crate::shared::warnings::default_cluster_warning;
+}

@@ -54,10 +54,6 @@ pub struct Identity {
     pub cluster: String,
     /// The fully qualified class name of the cluster's partitioner.
     pub partitioner: String,
-    /// A host ID, which the observer ignores. The field remains so that programs written for release 0.1.0
-    /// still compile.
-    #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; use `Identity::new`")]
-    pub host_id: Option<String>,
     /// The wall clock time at which the observer is created, in seconds since 1970. The observer compares it
     /// with the members' generations to recognise members that have only just started.
     pub generation: i32,
@@ -66,9 +62,8 @@ pub struct Identity {
 impl Identity {
     /// Creates an identity. The arguments are the fields of the same names.
     #[must_use]
-    #[expect(deprecated, reason = "the field needs a value")]
     pub fn new(address: SocketAddr, cluster: String, partitioner: String, generation: i32) -> Self {
-        Self { address, cluster, partitioner, host_id: None, generation }
+        Self { address, cluster, partitioner, generation }
     }
 }
 
@@ -190,10 +185,6 @@ impl Observer {
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
-
-    /// Does nothing, because the observer never joins the cluster and so has nothing to leave.
-    #[deprecated(since = "0.1.1", note = "the observer never joins the cluster; just drop it")]
-    pub fn leave(&mut self) {}
 
     /// Checks whether the observer is still connected, and runs a polling round if one is due.
     pub fn handle_timeout(&mut self, now: Duration) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_cassandra::{
-    Body, Change, DISCONNECT_AFTER, Identity, Message, Observer, ReplicaLag, SILENCE_TIMEOUT, Status, value,
+    Body, Change, DISCONNECT_AFTER, Message, Observer, ReplicaLag, SILENCE_TIMEOUT, Status, value,
 };
 
 use crate::captured_traffic::captured_message;
@@ -45,18 +45,6 @@ fn never_replies_to_requests_from_nodes() {
         observer.handle_message(Duration::ZERO, node_address(2), captured_message(capture_name));
         assert_eq!(observer.poll_send(), None, "{capture_name}");
     }
-}
-
-#[test]
-#[expect(deprecated, reason = "programs written for 0.1.0 use these")]
-fn observer_with_a_host_id_does_not_join_the_cluster() {
-    let identity =
-        Identity { host_id: Some("99999999-0000-4000-8000-000000000009".to_owned()), ..observer_identity() };
-    let mut ring = SimulatedRing::new(3, 1);
-    ring.observer = Observer::new(identity, vec![node_address(1)], Duration::ZERO);
-    assert_eq!(ring.run_for_secs(30).len(), 3);
-    ring.observer.leave();
-    assert_eq!(ring.observer.poll_send(), None);
 }
 
 #[test]

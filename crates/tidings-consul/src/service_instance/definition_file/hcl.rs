@@ -1,7 +1,7 @@
 //! Converts a Consul configuration file from HCL 1 to the JSON that Consul treats as equivalent.
 //!
 //! The maintained crates parse HCL 2, which forbids repeated keys and has other literals. This parser is a little
-//! more lenient than Consul's, so that every file that an earlier release loaded still loads.
+//! more lenient than Consul's, for example about commas and unquoted durations.
 
 mod tokens;
 
@@ -17,8 +17,6 @@ const MAX_DEPTH: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Syntax {
     Hcl,
-    /// HCL in which `${` need not be closed, as in release 0.1.2.
-    HclWithoutInterpolation,
     /// JSON in an HCL file, where repeated keys add up as they do in HCL.
     JsonAsHcl,
     Json,
@@ -27,10 +25,8 @@ enum Syntax {
 /// Parses `text`. The error is a message with a line number.
 pub(super) fn to_json(text: &str) -> Result<(Value, Warnings), String> {
     let text = text.replace("\r\n", "\n");
-    if text.trim_start().starts_with('{') {
-        return parse(&text, Syntax::JsonAsHcl);
-    }
-    parse(&text, Syntax::Hcl).or_else(|error| parse(&text, Syntax::HclWithoutInterpolation).or(Err(error)))
+    let is_json = text.trim_start().starts_with('{');
+    parse(&text, if is_json { Syntax::JsonAsHcl } else { Syntax::Hcl })
 }
 
 /// Returns a warning for each key that replaces an earlier one in the JSON object `text`.
@@ -236,8 +232,8 @@ mod tests {
             (r#"a = "\x41\101\xc3\xa9\u00e9\U0001F600\v""#, json!({"a": "AAéé😀\u{b}"})),
             (r#"a = "${meta["x\n"]}\n""#, json!({"a": "${meta[\"x\\n\"]}\n"})),
             ("a = <<-END\r\n  1\r\n\r\n  END\r\nb = <<X\n1\n X", json!({"a": "1\n\n", "b": "1\n "})),
-            // Consul refuses these, but release 0.1.2 loads them.
-            (r#"s { a = "${" } ,, ttl = 10s b = "\/""#, json!({"s": {"a": "${"}, "ttl": "10s", "b": "/"})),
+            // Consul refuses these.
+            (r#"s { a = "$" } ,, ttl = 10s b = "\/""#, json!({"s": {"a": "$"}, "ttl": "10s", "b": "/"})),
         ] {
             assert_eq!(to_json(text).map(|(document, _)| document), Ok(expected), "{text}");
         }
@@ -252,6 +248,7 @@ mod tests {
             ("} } a = 1", "at line 1"),
             ("a = web", "invalid value web at line 1: put text in double quotes"),
             ("\na = <<EOF\nb", "the heredoc at line 2 has no end"),
+            ("\na = \"${\"", "the string at line 2 has no end"),
             (&format!("a = {}", "[".repeat(100_000)), "more than 64 levels"),
             (&"label ".repeat(100_000), "more than 64 levels"),
         ] {

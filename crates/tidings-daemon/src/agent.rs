@@ -214,12 +214,10 @@ async fn handle_restart(
     reloader: &ConfigReloader<'_>,
 ) -> Option<StopCause> {
     let prepare = async {
-        let version = next_program::check_executable(reloader.program).await?;
+        next_program::check_executable(reloader.program).await?;
         reloader.check_restart().await?;
-        if restart_check::unblocks_signals(&version) {
-            // This is the main thread, which makes the `exec`.
-            NonFatalSignals::block();
-        }
+        // This is the main thread, which makes the `exec`.
+        NonFatalSignals::block();
         Ok(())
     };
     let result = tokio::select! {

@@ -17,15 +17,13 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the executable may take to read the settings, which includes looking up hostnames.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs `program` and returns its version. Only that shows that the file is complete, and suits this machine.
-pub(super) async fn check_executable(program: &Path) -> Result<String, CliError> {
+/// Fails unless `program` prints its version. Only that shows that the file is complete, and suits this machine.
+pub(super) async fn check_executable(program: &Path) -> Result<(), CliError> {
     let problem = match run(Command::new(program).arg("--version"), "--version", VERSION_TIMEOUT).await {
         Err(problem) => problem,
         Ok(output) if !output.status.success() => format!("`--version` failed with {}", output.status),
-        Ok(output) => match String::from_utf8_lossy(&output.stdout).split_once("tidings ") {
-            Some((_, version)) => return Ok(version.to_owned()),
-            None => "`--version` printed no version of Tidings".to_owned(),
-        },
+        Ok(output) if String::from_utf8_lossy(&output.stdout).contains("tidings ") => return Ok(()),
+        Ok(_) => "`--version` printed no version of Tidings".to_owned(),
     };
     let fix = "install the program again, from a build for this machine, and try it with `--version`";
     Err(CliError::new(ExitKind::Failed, format!("cannot run {}: {problem}", program.display()), fix))

@@ -45,8 +45,7 @@ pub(super) async fn start_node(
             Some(advertise) => builder.clone().advertise_one_of(saved.resolve(advertise).await?),
             None => builder.clone(),
         };
-        // Read the saved instances again for each attempt, because an agent of an earlier release may have
-        // changed the files.
+        // Read the saved instances again for each attempt, because a failed start may have changed them.
         let mut instances =
             StartupInstances::load(&config.services, config.data_dir.as_deref(), saved.dns_patience()).await;
         instances.load_restart_record(config.gossip_interval * config.patience_intervals);

@@ -17,15 +17,8 @@ use crate::config::{AgentConfig, AgentFlags, DEFAULT_GOSSIP_PORT};
 use crate::http::{BindError, Listeners};
 use crate::services::ServiceRegistry;
 
-/// The releases that never unblock signals. After a downgrade to one, a blocked SIGHUP would disable reloads.
-const RELEASES_WITHOUT_UNBLOCKING: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 /// The free bytes that a restart needs besides two snapshots of the keys, for the services and the other files.
 const SPARE_DISK_BYTES: u64 = 1 << 20;
-
-/// Returns `false` if `version` is a release that would leave blocked signals blocked.
-pub(super) fn unblocks_signals(version: &str) -> bool {
-    !version.split_whitespace().any(|word| RELEASES_WITHOUT_UNBLOCKING.contains(&word))
-}
 
 /// Fails unless the configuration file can be read again.
 pub(super) fn check_config_file(flags: &AgentFlags) -> Result<(), CliError> {

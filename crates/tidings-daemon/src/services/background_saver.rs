@@ -103,14 +103,12 @@ impl BackgroundSaver {
         timeout(SAVE_WAIT_TIMEOUT, saved).await.is_ok_and(|result| result.is_ok())
     }
 
-    /// Saves any pending changes, and merges the journal into the snapshot, because some earlier releases
-    /// read only the snapshot.
+    /// Saves any pending changes. Files that are deleted afterwards are not written again.
     pub(super) async fn close(&self) {
         let queue = self.queue.clone();
         let close_task = tokio::task::spawn_blocking(move || {
             let mut store = lock(&queue.store);
-            store.save(std::mem::take(&mut *lock(&queue.pending_changes)))?;
-            store.close()
+            store.close(std::mem::take(&mut *lock(&queue.pending_changes)))
         });
         // If this fails, the previously saved state is still on disk.
         let _ = close_task.await;

@@ -10,8 +10,8 @@
 //!
 //! A journal that has lost its last lines looks like a valid, shorter journal. The file `services.count`
 //! therefore holds the journal's length. That file is updated before a change is acknowledged, but is not
-//! synced. The recorded length is thus exact after `kill -9`, and never too high after a power cut. Earlier
-//! releases neither read nor write `services.count`.
+//! synced. The recorded length is thus exact after `kill -9`, and never too high after a power cut. The
+//! directories of some earlier releases have no `services.count`.
 
 mod checksum;
 mod instance_row;

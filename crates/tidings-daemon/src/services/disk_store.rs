@@ -84,13 +84,9 @@ impl InstanceStore {
         Ok(())
     }
 
-    /// Rewrites the snapshot if the journal contains changes, because some earlier releases do not read the
-    /// journal.
-    pub(super) fn close(&mut self) -> io::Result<()> {
-        if self.journal.as_ref().is_some_and(|journal| journal.len_bytes > 0) {
-            self.journal = None;
-            self.journal = Some(self.rewrite_snapshot()?);
-        }
+    /// Makes the final save of `changes`.
+    pub(super) fn close(&mut self, changes: InstanceChanges) -> io::Result<()> {
+        self.save(changes)?;
         self.is_closed = true;
         Ok(())
     }
@@ -224,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn compacts_the_journal_when_it_is_full_and_on_close() {
+    fn compacts_the_journal_when_it_is_full() {
         let dir = tempfile::tempdir().expect("a directory");
         let files = SavedServiceFiles::in_data_dir(dir.path());
         let mut store = InstanceStore::new(files.clone(), false);
@@ -246,9 +242,6 @@ mod tests {
             (MIN_JOURNAL_CAPACITY_BYTES / 2..=MIN_JOURNAL_CAPACITY_BYTES + 32).contains(&max_journal_len),
             "{max_journal_len}"
         );
-        store.close().expect("the directory takes a file");
-        fs::remove_file(files.journal_path()).expect("it is there");
-        assert_eq!(files.load().instances, [large_instance(39)]);
     }
 
     #[test]

@@ -35,7 +35,7 @@ const MAX_TEXT_FIELD_BYTES: usize = 1 << 10;
 /// The `state` of a [`HealthCheckResultBody`] if the instance's node did not reply, or is not live.
 const STATE_NO_REPLY: &str = "silent";
 /// The `state` of a [`HealthCheckResultBody`] if the instance's node does not answer queries for health check
-/// results, as is the case for older releases.
+/// results, as is the case for a program that embeds the library.
 const STATE_QUERY_UNSUPPORTED: &str = "older";
 
 /// Answers other nodes' queries for this node's check results, until the node stops.

@@ -85,8 +85,8 @@ pub(crate) async fn list_shared_keys(
     let scope = SharedScope::Prefix(prefix.clone());
     state.wait_for_shared_change(&scope, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
     let SharedRead { listing, warning } = state.read_shared(&scope).await?;
-    // A first request has the index 0, and release 0.1.3 gave a multiple of 1,000 for a prefix without records.
-    let may_have_seen_keys = !index.is_multiple_of(1_000);
+    // A first request has the index 0.
+    let may_have_seen_keys = index != 0;
     if listing.index == UNWRITTEN_INDEX
         && may_have_seen_keys
         && !is_own_index(&state.node.shared()?, index).await?

@@ -312,19 +312,3 @@ fn reports_damage_in_a_legacy_journal() {
         "no instance without its check"
     );
 }
-
-/// Earlier releases parse `services` as one JSON document, and each line of the journal as an object with one
-/// field.
-#[test]
-fn earlier_releases_can_still_parse_the_saved_files() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (files, _) = save_four_instances(dir.path());
-    let snapshot: serde_json::Value =
-        serde_json::from_slice(&fs::read(&files.0).expect("a file")).expect("JSON");
-    assert_eq!((&snapshot["format"], &snapshot["services"][1]["check"]), (&1.into(), &"tcp://:8080".into()));
-    let journal = fs::read_to_string(files.journal_path()).expect("a file");
-    let lines: Vec<_> = journal.lines().collect();
-    assert_eq!(lines[0], snapshot["written"].to_string());
-    let change: BTreeMap<String, serde_json::Value> = serde_json::from_str(lines[1]).expect("JSON");
-    assert_eq!((change.len(), &change["registered"]["id"]), (1, &"3".into()));
-}

@@ -30,13 +30,6 @@ fn listing_tells_a_new_store_from_an_emptied_one() {
 }
 
 #[test]
-fn long_poll_of_an_unused_prefix_survives_an_upgrade() {
-    // Release 0.1.3 answered with its start time.
-    let listing = Agent::start("ann", &[]).get_json("/v1/shared?prefix=a&index=1798900000123000&wait=1ms");
-    assert_eq!(listing["keys"], json!([]));
-}
-
-#[test]
 fn watchers_keep_their_keys_when_the_store_is_lost() {
     let api = reserve_address().to_string();
     let agent = Agent::start_with_api_address("ann", &api);

@@ -169,7 +169,6 @@ fn empty_services_file_fails_health_checks_but_keeps_maintenance() {
     agent.run_cli_ok(&["service", "maintenance", "web", "--id", "2", "on"]);
     agent.signal("TERM");
     agent.wait_for_exit();
-    // Stopping moves the journal into `services`, unless the disk is too slow for that.
     data_dir.edit_file("services", |_| String::new());
     fs::remove_file(data_dir.file("services.journal")).expect("there is a journal");
     let agent = data_dir.start_agent(&[]);

@@ -73,21 +73,6 @@ pub(crate) enum ScriptPolicy {
     Allow,
 }
 
-/// Validates the body of `PUT /v1/agent/check/register`, and returns the ID of the check that it defines.
-///
-/// # Errors
-/// Returns a 400 error if the body is malformed, has neither a `Name` nor an ID, or defines an invalid or
-/// unsupported check.
-pub fn parse_check_id(body: &[u8]) -> Result<String, RequestError> {
-    let fields = JsonFields::from_body(body)?;
-    let name = fields.clone().take_string("name")?;
-    let (check, _) = parse_check(fields, &name, "", ScriptPolicy::RefuseInRequest, &mut Warnings::default())?;
-    if check.id.is_empty() {
-        return Err(RequestError::bad_request("Missing check name"));
-    }
-    Ok(check.id)
-}
-
 /// Validates the body of `PUT /v1/agent/check/register`, and returns a warning for each part that is ignored.
 ///
 /// # Errors

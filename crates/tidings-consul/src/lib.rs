@@ -22,14 +22,12 @@ mod unknown_fields;
 mod warnings;
 
 pub use check_options::{CheckOptions, GrpcTarget};
-pub use check_parser::{parse_check_id, validate_check};
+pub use check_parser::validate_check;
 pub use error::RequestError;
 pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
 pub use request::{AgentCommand, ApiRequest, KvRequest, ReadRequest, WriteRequest};
 pub use response::{LatestCheckOutputs, ReadResponse};
 pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};
 pub use service_instance::definition_file::directory::DefinitionDirectory;
-pub use service_instance::definition_file::{
-    DefinitionError, DefinitionOptions, Definitions, parse_definition_files,
-};
+pub use service_instance::definition_file::{DefinitionError, DefinitionOptions};
 pub use service_instance::{Instance, parse_check_service_id};

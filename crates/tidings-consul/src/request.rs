@@ -30,6 +30,8 @@ pub enum ApiRequest {
     Question(ReadRequest),
     /// A write to the instances or checks of this agent.
     Change(WriteRequest),
+    /// A request that acts on the whole agent.
+    Command(AgentCommand),
 }
 
 /// A parsed read request: its endpoint, its filters and its blocking-query parameters.
@@ -155,7 +157,7 @@ pub enum WriteRequest {
     /// Removes the check with the given check ID.
     DeregisterCheck(String),
     /// Updates a TTL check with the status that its instance reports.
-    Hear {
+    UpdateTtl {
         /// The ID of the TTL check.
         check: String,
         /// The status that the instance reports.
@@ -184,6 +186,9 @@ impl ApiRequest {
         body: &[u8],
         datacenter: &str,
     ) -> Result<Self, RequestError> {
+        if let Some(command) = AgentCommand::parse(method, path, query)? {
+            return Ok(Self::Command(command));
+        }
         let query = QueryParams(query);
         // A name or ID may contain unescaped slashes, so it extends to the end of the path.
         let join_path_from = |start: usize| path.get(start..).unwrap_or_default().join("/");
@@ -292,7 +297,7 @@ fn parse_write_route(
                 "warn" => Status::Warning,
                 _ => Status::Critical,
             };
-            WriteRequest::Hear {
+            WriteRequest::UpdateTtl {
                 check: join_path_from(3),
                 status,
                 output: query.first_value("note").unwrap_or_default().to_owned(),
@@ -303,7 +308,11 @@ fn parse_write_route(
             let status_name = fields.take_string("status")?;
             let status = Status::from_name(&status_name)
                 .ok_or_else(|| RequestError::bad_request(format!("Invalid check status: '{status_name}'")))?;
-            WriteRequest::Hear { check: join_path_from(3), status, output: fields.take_string("output")? }
+            WriteRequest::UpdateTtl {
+                check: join_path_from(3),
+                status,
+                output: fields.take_string("output")?,
+            }
         }
         _ => return Ok(None),
     }))
@@ -522,7 +531,7 @@ mod tests {
         let parse_query =
             |query: &[(&str, &str)]| match parse_request("GET", "health/service/a.b/c", query, "") {
                 Ok(ApiRequest::Question(read_request)) => Ok(read_request),
-                Ok(ApiRequest::Change(write_request)) => panic!("{write_request:?}"),
+                Ok(other) => panic!("{other:?}"),
                 Err(error) => Err(error.status),
             };
         let defaults = parse_query(&[]).expect("a question");
@@ -557,7 +566,7 @@ mod tests {
 
     #[test]
     fn parses_the_status_and_output_of_ttl_updates() {
-        let ttl_update = |status, output: &str| WriteRequest::Hear {
+        let ttl_update = |status, output: &str| WriteRequest::UpdateTtl {
             check: "service:a/b".to_owned(),
             status,
             output: output.to_owned(),

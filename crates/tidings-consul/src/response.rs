@@ -23,34 +23,48 @@ pub use local_services::LatestCheckOutputs;
 pub use read::ReadResponse;
 
 impl Directory {
-    /// Returns the JSON response to a read request, or `None` if the requested instance or key does not
-    /// exist.
-    #[must_use]
-    pub fn answer(&self, request: &ReadRequest) -> Option<Value> {
-        serde_json::from_str(&self.answer_text(request)?).ok()
-    }
-
-    /// Returns the same response as [`answer`](Self::answer), as compact JSON text. This is much faster than
-    /// serialising the result of `answer`.
-    #[must_use]
-    pub fn answer_text(&self, request: &ReadRequest) -> Option<String> {
-        self.response_text(request, &LatestCheckOutputs::default())
-    }
-
     /// Returns the whole response to a read request, including its HTTP status. `outputs` matters only if the
     /// request [shows local checks](ReadRequest::shows_local_checks).
     #[must_use]
     pub fn respond(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> ReadResponse {
-        if let ReadEndpoint::AgentHealth(selector) = &request.endpoint {
-            return self.local_health(selector, outputs).into_response(request.wants_plain_text);
-        }
-        if let ReadEndpoint::AgentService(id) = &request.endpoint {
-            return self.local_service_response(id);
-        }
-        match self.response_text(request, outputs) {
-            Some(body) => ReadResponse::json(200, body),
-            None => ReadResponse::text(404, String::new()),
-        }
+        let found = |body| ReadResponse::json(200, body);
+        let response = match &request.endpoint {
+            ReadEndpoint::AgentSelf => self.agent_self_json(),
+            ReadEndpoint::AgentHost => json!({}),
+            ReadEndpoint::AgentVersion => agent_info::version_json(),
+            ReadEndpoint::AgentMetrics => {
+                json!({"Timestamp": "", "Gauges": [], "Points": [], "Counters": [], "Samples": []})
+            }
+            ReadEndpoint::StatusLeader => json!(self.leader_address()),
+            ReadEndpoint::StatusPeers => self.leader_address().into_iter().collect(),
+            ReadEndpoint::CatalogDatacenters => json!([self.datacenter]),
+            ReadEndpoint::AgentMembers => self.members_json(request),
+            ReadEndpoint::AgentServices => self.local_services_json(request),
+            ReadEndpoint::AgentService(id) => return self.local_service_response(id),
+            ReadEndpoint::AgentChecks => self.local_checks_json(request, outputs),
+            ReadEndpoint::AgentHealth(selector) => {
+                return self.local_health(selector, outputs).into_response(request.wants_plain_text);
+            }
+            ReadEndpoint::CatalogNodes => json!(self.nodes(request)),
+            ReadEndpoint::CatalogNode(name) => match self.node_with_services(request, name) {
+                Some((node, services)) => json!({"Node": node, "Services": BTreeMap::from_iter(services)}),
+                None => Value::Null,
+            },
+            ReadEndpoint::CatalogNodeServices(name) => match self.node_with_services(request, name) {
+                Some((node, services)) => {
+                    let services: Vec<_> = services.into_iter().map(|(_, service)| service).collect();
+                    json!({"Node": node, "Services": services})
+                }
+                None => json!({"Node": null, "Services": null}),
+            },
+            ReadEndpoint::CatalogServices => return found(self.service_names_text(request)),
+            ReadEndpoint::CatalogService(name) => return found(self.catalog_entries_text(request, name)),
+            ReadEndpoint::HealthService(name) => return found(self.health_entries_text(request, name)),
+            ReadEndpoint::HealthChecks(selector) => return found(self.checks_text(request, selector)),
+            ReadEndpoint::AlwaysEmptyList => json!([]),
+            ReadEndpoint::MissingKvKey => return ReadResponse::text(404, String::new()),
+        };
+        found(response.to_string())
     }
 
     /// Returns the value of `X-Consul-Index` for `request`, or 0 if its endpoint has no index.
@@ -79,44 +93,6 @@ impl Directory {
                 .is_some_and(|(_, hash)| Some(hash) == request.content_hash);
         }
         request.subject.is_some() && self.request_index(request) <= request.index
-    }
-
-    fn response_text(&self, request: &ReadRequest, outputs: &LatestCheckOutputs) -> Option<String> {
-        let response = match &request.endpoint {
-            ReadEndpoint::AgentSelf => self.agent_self_json(),
-            ReadEndpoint::AgentHost => json!({}),
-            ReadEndpoint::AgentVersion => agent_info::version_json(),
-            ReadEndpoint::AgentMetrics => {
-                json!({"Timestamp": "", "Gauges": [], "Points": [], "Counters": [], "Samples": []})
-            }
-            ReadEndpoint::StatusLeader => json!(self.leader_address()),
-            ReadEndpoint::StatusPeers => self.leader_address().into_iter().collect(),
-            ReadEndpoint::CatalogDatacenters => json!([self.datacenter]),
-            ReadEndpoint::AgentMembers => self.members_json(request),
-            ReadEndpoint::AgentServices => self.local_services_json(request),
-            ReadEndpoint::AgentService(id) => self.local_service_with_hash(id)?.0,
-            ReadEndpoint::AgentChecks => self.local_checks_json(request, outputs),
-            ReadEndpoint::AgentHealth(selector) => self.local_health(selector, outputs).into_json()?,
-            ReadEndpoint::CatalogNodes => json!(self.nodes(request)),
-            ReadEndpoint::CatalogNode(name) => match self.node_with_services(request, name) {
-                Some((node, services)) => json!({"Node": node, "Services": BTreeMap::from_iter(services)}),
-                None => Value::Null,
-            },
-            ReadEndpoint::CatalogNodeServices(name) => match self.node_with_services(request, name) {
-                Some((node, services)) => {
-                    let services: Vec<_> = services.into_iter().map(|(_, service)| service).collect();
-                    json!({"Node": node, "Services": services})
-                }
-                None => json!({"Node": null, "Services": null}),
-            },
-            ReadEndpoint::CatalogServices => return Some(self.service_names_text(request)),
-            ReadEndpoint::CatalogService(name) => return Some(self.catalog_entries_text(request, name)),
-            ReadEndpoint::HealthService(name) => return Some(self.health_entries_text(request, name)),
-            ReadEndpoint::HealthChecks(selector) => return Some(self.checks_text(request, selector)),
-            ReadEndpoint::AlwaysEmptyList => json!([]),
-            ReadEndpoint::MissingKvKey => return None,
-        };
-        Some(response.to_string())
     }
 
     fn local_instances(&self) -> impl Iterator<Item = ListedInstance<'_>> {

@@ -174,21 +174,6 @@ impl Directory {
 
     /// Applies a write to one of `node`'s keys. `value` is `None` if the key was deleted. Keys are ignored
     /// unless they hold a service registration or the node's maintenance mode.
-    pub fn apply_key_update(
-        &mut self,
-        node: &str,
-        key: &str,
-        version: u64,
-        value: Option<&[u8]>,
-        now_ms: u64,
-    ) {
-        if let Ok(key) = Key::new(key) {
-            self.apply_write(node, &key, version, value.map(Value::from).as_ref(), now_ms);
-        }
-    }
-
-    /// Applies a write like [`apply_key_update`](Self::apply_key_update), but shares `key` and `value` with the
-    /// caller instead of copying them.
     pub fn apply_write(&mut self, node: &str, key: &Key, version: u64, value: Option<&Value>, now_ms: u64) {
         if key.as_str() == NODE_MAINTENANCE_KEY {
             self.apply_maintenance_update(node, version, value.map(Value::as_bytes), now_ms);
@@ -286,13 +271,8 @@ impl Directory {
         }
     }
 
-    /// Removes everything whose node and key are not in `keys_to_keep`. Use this to resynchronise the catalog
-    /// with the gossip state after some key updates were missed.
-    pub fn retain_keys(&mut self, keys_to_keep: &BTreeSet<(String, String)>, now_ms: u64) {
-        self.retain(|node, key| keys_to_keep.contains(&(node.to_owned(), key.to_owned())), now_ms);
-    }
-
-    /// Removes everything like [`retain_keys`](Self::retain_keys), unless `keep` accepts its node and key.
+    /// Removes everything unless `keep` accepts its node and key. Use this to resynchronise the catalog with the
+    /// gossip state after some key updates were missed.
     pub fn retain(&mut self, keep: impl Fn(&str, &str) -> bool, now_ms: u64) {
         let owners = self.instances.keys().map(|node| &**node);
         let nodes: BTreeSet<_> =
@@ -448,6 +428,7 @@ mod tests {
 
     use super::*;
     use crate::request::ApiRequest;
+    use crate::response::LatestCheckOutputs;
 
     fn directory_with_two_hosts() -> Directory {
         let mut directory = Directory::new("a", "dc1", 1_000);
@@ -456,12 +437,25 @@ mod tests {
         directory
     }
 
+    fn write(
+        directory: &mut Directory,
+        node: &str,
+        key: &str,
+        version: u64,
+        value: Option<&[u8]>,
+        now_ms: u64,
+    ) {
+        let key = Key::new(key).expect("a key");
+        directory.apply_write(node, &key, version, value.map(Into::into).as_ref(), now_ms);
+    }
+
     fn response_json(directory: &Directory, path: &str) -> Value {
         let path: Vec<_> = path.split('/').map(str::to_owned).collect();
         match ApiRequest::parse("GET", &path, &[], b"", "dc1") {
             Ok(ApiRequest::Question(request)) => {
-                let answer = directory.answer(&request).expect("an answer");
-                assert_eq!(directory.answer_text(&request), Some(answer.to_string()));
+                let body = directory.respond(&request, &LatestCheckOutputs::default()).body;
+                let answer: Value = serde_json::from_str(&body).expect("JSON");
+                assert_eq!(body, answer.to_string());
                 answer
             }
             other => panic!("{other:?}"),
@@ -475,15 +469,9 @@ mod tests {
     #[test]
     fn lists_both_native_and_consul_registrations() {
         let mut directory = directory_with_two_hosts();
-        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
-        directory.apply_key_update(
-            "b",
-            "service/user-rpc/u-1",
-            2,
-            Some(USER_SERVICE_CONSUL_REGISTRATION),
-            1_100,
-        );
-        directory.apply_key_update("b", "service/web/80/load", 3, Some(b"7"), 1_100);
+        write(&mut directory, "b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        write(&mut directory, "b", "service/user-rpc/u-1", 2, Some(USER_SERVICE_CONSUL_REGISTRATION), 1_100);
+        write(&mut directory, "b", "service/web/80/load", 3, Some(b"7"), 1_100);
         assert_eq!(
             response_json(&directory, "catalog/services"),
             json!({"user.rpc": [], "web": ["primary", "version=2"]})
@@ -516,7 +504,7 @@ mod tests {
         let mut directory = directory_with_two_hosts();
         for number in 0..6_000 {
             let key = format!("service/web-{}/{number}", number / 10);
-            directory.apply_key_update("b", &key, number, Some(NATIVE_WEB_REGISTRATION), 1_100);
+            write(&mut directory, "b", &key, number, Some(NATIVE_WEB_REGISTRATION), 1_100);
         }
         assert_eq!(directory.instance_cache.len(), 0);
         let first_answer = response_json(&directory, "health/service/web-0");
@@ -537,7 +525,7 @@ mod tests {
         let mut statuses_after = |version, checks: Value| {
             let value =
                 json!({"port": 90, "consul": {"ID": "u", "Service": "u", "Checks": checks}}).to_string();
-            directory.apply_key_update("b", "service/u/u", version, Some(value.as_bytes()), 1_100);
+            write(&mut directory, "b", "service/u/u", version, Some(value.as_bytes()), 1_100);
             ["any", "passing", "warning"].map(|state| {
                 let checks = response_json(&directory, &format!("health/state/{state}"));
                 let of_service = checks.as_array().unwrap().iter().filter(|check| check["ServiceID"] == "u");
@@ -561,19 +549,19 @@ mod tests {
     #[test]
     fn service_list_follows_changes_and_sorts_names_as_written() {
         let mut directory = directory_with_two_hosts();
-        directory.apply_key_update("b", "service/api/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        write(&mut directory, "b", "service/api/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         assert_eq!(response_json(&directory, "catalog/services"), json!({"api": ["primary", "version=2"]}));
         let upper_case = br#"{"port": 90, "consul": {"ID": "w", "Service": "Web", "Tags": ["b", "a"]}}"#;
-        directory.apply_key_update("a", "service/web/w", 1, Some(upper_case), 1_200);
-        directory.apply_key_update("b", "service/api/80", 2, Some(br#"{"port": 80}"#), 1_200);
+        write(&mut directory, "a", "service/web/w", 1, Some(upper_case), 1_200);
+        write(&mut directory, "b", "service/api/80", 2, Some(br#"{"port": 80}"#), 1_200);
         assert_eq!(response_json(&directory, "catalog/services"), json!({"Web": ["a", "b"], "api": []}));
     }
 
     #[test]
     fn node_queries_return_only_the_instances_of_that_node() {
         let mut directory = directory_with_two_hosts();
-        directory.apply_key_update("a", "service/web/a", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
-        directory.apply_key_update("b", "service/web/b", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        write(&mut directory, "a", "service/web/a", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        write(&mut directory, "b", "service/web/b", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         for node in ["a", "b"] {
             let checks = response_json(&directory, &format!("health/node/{node}"));
             assert_eq!(checks.as_array().map(Vec::len), Some(2));
@@ -585,14 +573,8 @@ mod tests {
     #[test]
     fn invalid_consul_field_falls_back_to_the_native_registration() {
         let mut directory = directory_with_two_hosts();
-        directory.apply_key_update(
-            "b",
-            "service/web/80",
-            1,
-            Some(br#"{"port": 80, "consul": {"ID": 7}}"#),
-            1_100,
-        );
-        directory.apply_key_update("b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
+        write(&mut directory, "b", "service/web/80", 1, Some(br#"{"port": 80, "consul": {"ID": 7}}"#), 1_100);
+        write(&mut directory, "b", "service/web/81", 1, Some(br#"{"port": "a"}"#), 1_100);
         assert_eq!(response_json(&directory, "health/service/web").as_array().map(Vec::len), Some(1));
     }
 
@@ -605,25 +587,19 @@ mod tests {
             let previous_index = std::mem::replace(&mut last_index, directory.index(&web_scope));
             last_index > previous_index
         };
-        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
+        write(&mut directory, "b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 500);
         assert!(has_index_advanced(&directory), "although the clock was put back");
-        directory.apply_key_update("b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
-        directory.apply_key_update(
-            "b",
-            "service/user-rpc/u-1",
-            3,
-            Some(USER_SERVICE_CONSUL_REGISTRATION),
-            2_000,
-        );
+        write(&mut directory, "b", "service/web/80", 2, Some(NATIVE_WEB_REGISTRATION), 2_000);
+        write(&mut directory, "b", "service/user-rpc/u-1", 3, Some(USER_SERVICE_CONSUL_REGISTRATION), 2_000);
         assert!(!has_index_advanced(&directory), "nothing has changed");
-        directory.apply_key_update("b", "service/web/80", 4, None, 3_000);
+        write(&mut directory, "b", "service/web/80", 4, None, 3_000);
         assert!(
             has_index_advanced(&directory) && response_json(&directory, "health/service/web") == json!([])
         );
         for number in 0..=u64::try_from(MAX_SERVICES_WITHOUT_INSTANCES).expect("a small number") {
             let key = format!("service/gone-{number}/1");
-            directory.apply_key_update("b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
-            directory.apply_key_update("b", &key, 6, None, 4_000);
+            write(&mut directory, "b", &key, 5, Some(br#"{"port": 80}"#), 4_000);
+            write(&mut directory, "b", &key, 6, None, 4_000);
         }
         assert!(
             has_index_advanced(&directory) && directory.services.len() < MAX_SERVICES_WITHOUT_INSTANCES,
@@ -634,7 +610,7 @@ mod tests {
     #[test]
     fn crashed_node_is_critical_and_departed_node_is_omitted() {
         let mut directory = directory_with_two_hosts();
-        directory.apply_key_update("b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
+        write(&mut directory, "b", "service/web/80", 1, Some(NATIVE_WEB_REGISTRATION), 1_100);
         directory.take_changes();
         assert_eq!(response_json(&directory, "health/service/web")[0]["Checks"][0]["Status"], "passing");
         let mut hosts: BTreeMap<_, _> =
@@ -654,7 +630,7 @@ mod tests {
     fn instance_with_uncertain_health_has_warning_status() {
         let mut directory = directory_with_two_hosts();
         let value = Registration::new(9042).doubtful("no answer").to_value();
-        directory.apply_key_update("b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
+        write(&mut directory, "b", "service/db/1", 1, Some(value.as_bytes()), 1_100);
         let check = &response_json(&directory, "health/checks/db")[0];
         assert_eq!((&check["Status"], &check["Output"]), (&json!("warning"), &json!("no answer")));
     }
@@ -663,8 +639,8 @@ mod tests {
     fn node_maintenance_lasts_exactly_as_long_as_its_key() {
         let mut directory = Directory::new("a", "dc1", 1_000);
         let value = br#"{"port": 80, "health": "maintenance", "own": {"health": "passing"}}"#;
-        directory.apply_key_update("b", NODE_MAINTENANCE_KEY, 1, Some(b"kernel"), 1_100);
-        directory.apply_key_update("b", "service/web/80", 2, Some(value), 1_100);
+        write(&mut directory, "b", NODE_MAINTENANCE_KEY, 1, Some(b"kernel"), 1_100);
+        write(&mut directory, "b", "service/web/80", 2, Some(value), 1_100);
         let host = Host { address: [10, 0, 0, 2].into(), is_up: true };
         directory.set_hosts([("b".to_owned(), host)].into(), 1_200);
         directory.forget_node("c", 1_300);
@@ -673,7 +649,7 @@ mod tests {
         assert_eq!(critical[0]["Notes"], "kernel");
 
         directory.take_changes();
-        directory.retain_keys(&[("b".to_owned(), "service/web/80".to_owned())].into(), 1_400);
+        directory.retain(|node, key| (node, key) == ("b", "service/web/80"), 1_400);
         assert_eq!(directory.take_changes(), ["web".to_owned()].into());
         assert_eq!(response_json(&directory, "health/state/critical"), json!([]));
     }
@@ -682,7 +658,7 @@ mod tests {
     fn maintenance_appears_as_an_additional_check() {
         let mut directory = directory_with_two_hosts();
         let value = br#"{"port": 80, "health": "maintenance", "consul": {"ID": "w", "Service": "web", "Reason": "upgrade"}}"#;
-        directory.apply_key_update("a", "service/web/w", 1, Some(value), 1_100);
+        write(&mut directory, "a", "service/web/w", 1, Some(value), 1_100);
         let check = &response_json(&directory, "agent/checks")["_service_maintenance:w"];
         assert_eq!(
             (&check["Name"], &check["Notes"]),

@@ -145,21 +145,13 @@ impl Default for Weights {
 }
 
 impl Instance {
-    /// Parses the body of `PUT /v1/agent/service/register`.
+    /// Parses the body of `PUT /v1/agent/service/register`. Also returns a warning for each part of `body` that is
+    /// ignored.
     ///
     /// # Errors
     /// Returns a 400 error if the body is malformed, lacks a name, or has an invalid or misspelt field.
     /// Returns a 403 error if it asks for service mesh features.
-    pub fn from_register_body(body: &[u8]) -> Result<Self, RequestError> {
-        Self::from_register_body_with_warnings(body).map(|(instance, _)| instance)
-    }
-
-    /// Does the same as [`from_register_body`](Self::from_register_body), and also returns a warning for each
-    /// part of `body` that is ignored.
-    ///
-    /// # Errors
-    /// Fails like [`from_register_body`](Self::from_register_body).
-    pub fn from_register_body_with_warnings(body: &[u8]) -> Result<(Self, Vec<String>), RequestError> {
+    pub fn from_register_body(body: &[u8]) -> Result<(Self, Vec<String>), RequestError> {
         let mut warnings = Warnings::default();
         let instance = Self::parse(body, ScriptPolicy::RefuseInRequest, &mut warnings)?;
         Ok((instance, warnings.into_vec()))
@@ -203,20 +195,12 @@ impl Instance {
         self.checks.push(check);
     }
 
-    /// Adds the check defined in the body of `PUT /v1/agent/check/register`. Use [`parse_check_service_id`]
-    /// to find the instance that the body refers to.
+    /// Adds the check defined in the body of `PUT /v1/agent/check/register`, and returns its ID. Use
+    /// [`parse_check_service_id`] to find the instance that the body refers to.
     ///
     /// # Errors
     /// Returns a 400 error if the body is malformed, or defines an invalid or unsupported check.
-    pub fn add_check(&mut self, body: &[u8]) -> Result<(), RequestError> {
-        self.add_check_and_return_id(body).map(drop)
-    }
-
-    /// Does the same as [`add_check`](Self::add_check), and returns the check's ID.
-    ///
-    /// # Errors
-    /// Fails like [`add_check`](Self::add_check).
-    pub fn add_check_and_return_id(&mut self, body: &[u8]) -> Result<String, RequestError> {
+    pub fn add_check(&mut self, body: &[u8]) -> Result<String, RequestError> {
         self.parse_and_add_check(body, ScriptPolicy::RefuseInRequest, &mut Warnings::default())
     }
 
@@ -459,7 +443,7 @@ mod tests {
     }"#;
 
     fn parse_instance(body: &str) -> Instance {
-        Instance::from_register_body(body.as_bytes()).expect("an instance")
+        Instance::from_register_body(body.as_bytes()).expect("an instance").0
     }
 
     fn health_after_check_result(

@@ -2,7 +2,8 @@
 //!
 //! These tests have their own executable, because counting replaces the global allocator.
 
-use tidings_consul::{ApiRequest, Directory, Host};
+use tidings_consul::{ApiRequest, Directory, Host, LatestCheckOutputs};
+use tidings_core::Key;
 
 fn set_hosts(directory: &mut Directory, names: &[&str]) {
     let host = Host { address: [10, 0, 0, 1].into(), is_up: true };
@@ -11,8 +12,8 @@ fn set_hosts(directory: &mut Directory, names: &[&str]) {
 
 fn register(directory: &mut Directory, service: usize, id: usize, version: u64) {
     let value = format!(r#"{{"port": 80, "tags": {{"version": "{version}"}}}}"#);
-    let key = format!("service/web-{service}/{id}");
-    directory.apply_key_update("owner", &key, version, Some(value.as_bytes()), 1_000);
+    let key = Key::new(&format!("service/web-{service}/{id}")).unwrap();
+    directory.apply_write("owner", &key, version, Some(&value.as_bytes().into()), 1_000);
 }
 
 fn directory_with(services: usize, instances_each: usize) -> Directory {
@@ -29,7 +30,7 @@ fn read(directory: &Directory, path: &str) -> String {
     let Ok(ApiRequest::Question(request)) = ApiRequest::parse("GET", &path, &[], b"", "dc1") else {
         panic!()
     };
-    directory.answer_text(&request).unwrap()
+    directory.respond(&request, &LatestCheckOutputs::default()).body
 }
 
 fn allocated_bytes(work: impl FnOnce()) -> u64 {

@@ -3,10 +3,8 @@
 use super::query_params::QueryParams;
 use crate::error::RequestError;
 
-/// A request that acts on the whole agent. A server that supports these requests tries [`Self::parse`] before
-/// [`ApiRequest::parse`](crate::ApiRequest::parse), which rejects them.
+/// A request that acts on the whole agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AgentCommand {
     /// Puts the node into maintenance for the given reason, which may be empty. `None` ends the maintenance.
     SetMaintenance(Option<String>),
@@ -22,7 +20,7 @@ impl AgentCommand {
     ///
     /// # Errors
     /// Returns a 405 error if the method is not `PUT`, and a 400 error for a missing or invalid parameter.
-    pub fn parse(
+    pub(super) fn parse(
         method: &str,
         path: &[String],
         query: &[(String, String)],

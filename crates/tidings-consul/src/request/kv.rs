@@ -14,7 +14,6 @@ use crate::service_catalog::WatchScope;
 
 /// A request to Consul's KV store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KvRequest {
     /// The key, or the prefix if the request is recursive.
     pub key: String,

@@ -72,10 +72,6 @@ pub(super) struct LocalHealth {
 }
 
 impl LocalHealth {
-    pub(super) fn into_json(self) -> Option<Value> {
-        self.status.is_ok().then_some(self.details)
-    }
-
     pub(super) fn into_response(self, wants_plain_text: bool) -> ReadResponse {
         let (http_status, reason) = match self.status {
             Ok(status) => (status.http_status(), status.as_str().to_owned()),

@@ -2,7 +2,6 @@
 
 /// The status, headers and body of the response to a read request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReadResponse {
     /// The HTTP status code.
     pub status: u16,

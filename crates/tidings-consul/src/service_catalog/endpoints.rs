@@ -7,7 +7,6 @@ use crate::health_check::Status;
 
 /// The location and health of a service instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ServiceEndpoint {
     /// The name of the instance's node.
     pub node: String,

@@ -40,7 +40,6 @@ const NAMED_OBJECT_KEYS: &str = "service services check checks watches segments 
 
 /// The reason why a definition file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DefinitionError {
     /// The name of the file.
     pub file: String,
@@ -60,7 +59,6 @@ impl std::error::Error for DefinitionError {}
 
 /// What the agent allows in definition files, and the settings with which it compares Consul's.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct DefinitionOptions {
     /// Whether checks may run scripts, as with Consul's `enable_local_script_checks`.
     pub allows_scripts: bool,
@@ -68,39 +66,6 @@ pub struct DefinitionOptions {
     pub datacenter: String,
     /// The name of the agent's node.
     pub node_name: String,
-}
-
-/// The contents of a Consul configuration directory.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Definitions {
-    /// The instances that the files define, sorted by ID.
-    pub instances: Vec<Instance>,
-    /// A warning for each ignored setting or field that matters. Each starts with the name of its file.
-    pub warnings: Vec<String>,
-}
-
-impl Definitions {
-    /// Parses `files`, a map from file name to text. A file whose name ends in `.hcl` is read as HCL, and any
-    /// other as JSON. If several definitions have the same ID, the last one wins.
-    ///
-    /// # Errors
-    /// Fails if a file has invalid syntax, or an invalid or unsupported definition.
-    pub fn parse(
-        files: &BTreeMap<String, String>,
-        options: &DefinitionOptions,
-    ) -> Result<Self, DefinitionError> {
-        let Collected { instances, warnings, .. } = Collected::parse(files, options, Tolerance::None)?;
-        Ok(Self { instances: instances.into_values().collect(), warnings })
-    }
-}
-
-/// Returns the instances that `files` define, without script checks. See [`Definitions::parse`].
-///
-/// # Errors
-/// Fails like [`Definitions::parse`].
-pub fn parse_definition_files(files: &BTreeMap<String, String>) -> Result<Vec<Instance>, DefinitionError> {
-    Ok(Definitions::parse(files, &DefinitionOptions::default())?.instances)
 }
 
 /// The definitions that have been parsed so far.
@@ -117,26 +82,19 @@ struct Collected {
     undefined: BTreeMap<String, Instance>,
 }
 
-/// Which entries only cause a warning.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Tolerance {
-    None,
-    UnsupportedHcl,
-    /// Also the checks of unknown services in JSON files, because an unusable file may define those services.
-    MissingFiles,
-}
-
 impl Collected {
+    /// Parses `files`, a map from file name to text. A file whose name ends in `.hcl` is read as HCL, and any
+    /// other as JSON. If several definitions have the same ID, the last one wins.
     fn parse(
         files: &BTreeMap<String, String>,
         options: &DefinitionOptions,
-        tolerance: Tolerance,
+        has_unusable_files: bool,
     ) -> Result<Self, DefinitionError> {
         let scripts = if options.allows_scripts { ScriptPolicy::Allow } else { ScriptPolicy::RefuseInFile };
         let mut collected = Self::default();
         let mut standalone_checks = Vec::new();
         for (file, text) in files {
-            let parser = FileParser { file, scripts, tolerance };
+            let parser = FileParser { file, scripts, has_unusable_files };
             let (mut document, warnings) = parser.parse_document(text)?;
             collected.warnings.extend(warnings.into_vec().iter().map(|warning| format!("{file}: {warning}")));
             for definition in parser.take_definitions(&mut document, "service", SERVICE_KEYS)? {
@@ -164,7 +122,8 @@ impl Collected {
 struct FileParser<'a> {
     file: &'a str,
     scripts: ScriptPolicy,
-    tolerance: Tolerance,
+    /// Whether the directory has an unusable file, which may define the services that only checks refer to.
+    has_unusable_files: bool,
 }
 
 impl FileParser<'_> {
@@ -172,8 +131,9 @@ impl FileParser<'_> {
         self.file.ends_with(".hcl")
     }
 
+    /// Returns whether an unsupported entry only causes a warning.
     fn skips_unsupported(self) -> bool {
-        self.is_hcl() && self.tolerance != Tolerance::None
+        self.is_hcl()
     }
 
     fn parse_document(self, text: &str) -> Result<(JsonObject, Warnings), DefinitionError> {
@@ -331,14 +291,14 @@ impl FileParser<'_> {
             instance
         } else {
             let error = self.error(format!("{subject} belongs to the unknown service {service_id:?}"), fix);
-            if self.tolerance != Tolerance::MissingFiles {
+            if !self.has_unusable_files {
                 collected.skip(&error);
                 if !self.skips_unsupported() && !collected.skipped_ids.contains(service_id) {
                     return Err(error);
                 }
             }
             let stand_in = Instance::from_register_body(json!({"name": service_id}).to_string().as_bytes());
-            collected.undefined.entry(service_id.to_owned()).or_insert(stand_in.map_err(|_| error)?)
+            collected.undefined.entry(service_id.to_owned()).or_insert(stand_in.map_err(|_| error)?.0)
         };
         let body = Value::from(check).to_string();
         let mut warnings = Warnings::default();
@@ -475,9 +435,9 @@ mod tests {
 
     use super::*;
 
-    fn parse_file(name: &str, text: &str) -> Definitions {
-        Definitions::parse(&[(name.to_owned(), text.to_owned())].into(), &DefinitionOptions::default())
-            .unwrap()
+    fn parse_file(name: &str, text: &str) -> Collected {
+        let files = [(name.to_owned(), text.to_owned())].into();
+        Collected::parse(&files, &DefinitionOptions::default(), false).unwrap()
     }
 
     #[test]
@@ -497,8 +457,8 @@ mod tests {
             ("a.hcl", r#"service { name = "b" Check { ttl = "1s" } check {} }"#, r#"ignoring "Check""#),
             ("a.hcl", "service { name = \"b\" }\r# More\rservice { name = \"a\" }\r", "bare CR"),
         ] {
-            let Definitions { instances, warnings } = parse_file(name, text);
-            assert_eq!(Vec::from_iter(instances.iter().map(Instance::id)), ["b"], "{text}");
+            let Collected { instances, warnings, .. } = parse_file(name, text);
+            assert_eq!(Vec::from_iter(instances.keys()), ["b"], "{text}");
             assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{text}: {warnings:?}");
         }
     }
@@ -522,8 +482,7 @@ mod tests {
     #[test]
     fn rereading_a_definition_does_not_restart_its_ttl() {
         let text = r#"{"service": {"name": "web", "check": {"ttl": "10s", "status": "passing"}}}"#;
-        let files = [("web.json".to_owned(), text.to_owned())].into();
-        let mut definition = parse_definition_files(&files).expect("the file is valid").remove(0);
+        let mut definition = parse_file("web.json", text).instances["web"].clone();
         let mut running = definition.clone();
         running.start_ttls(1_000);
         assert!(running.matches_file_definition(&definition));

@@ -45,12 +45,14 @@ impl AgentConfig {
     }
 
     fn definition_options(&self) -> DefinitionOptions {
-        let mut options = DefinitionOptions::default();
-        options.allows_scripts = self.allows_consul_scripts;
-        options.node_name = self.name.clone().or_else(node_name_from_hostname).unwrap_or_default();
-        #[cfg(feature = "consul")]
-        options.datacenter.clone_from(&self.consul_datacenter);
-        options
+        DefinitionOptions {
+            allows_scripts: self.allows_consul_scripts,
+            #[cfg(feature = "consul")]
+            datacenter: self.consul_datacenter.clone(),
+            #[cfg(not(feature = "consul"))]
+            datacenter: String::new(),
+            node_name: self.name.clone().or_else(node_name_from_hostname).unwrap_or_default(),
+        }
     }
 }
 

@@ -19,8 +19,7 @@ use serde_json::Value;
 use tidings::services::{Directory, Label, LookupState};
 use tidings_api::text_format::redact_url_secrets;
 use tidings_consul::{
-    AgentCommand, ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError,
-    WatchScope,
+    ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
 };
 
 use crate::consul::ConsulApi;
@@ -89,11 +88,6 @@ impl ConsulApi {
             let request = request.map_err(request_error_response)?;
             return Ok(self.handle_kv_request(&method, &parts.uri, &request, &body).await);
         }
-        let command = AgentCommand::parse(method.as_str(), &path, &query).map_err(request_error_response)?;
-        if let Some(command) = command {
-            self.run_agent_command(command).await.map_err(request_error_response)?;
-            return Ok(StatusCode::OK.into_response());
-        }
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(request_error_response)?
         {
@@ -101,6 +95,10 @@ impl ConsulApi {
                 Some(Ok(request)) => self.read_disabled_kv(&request, &read_request).await,
                 None | Some(Err(_)) => self.handle_read_request(&read_request).await,
             },
+            ApiRequest::Command(command) => {
+                self.run_agent_command(command).await.map_err(request_error_response)?;
+                Ok(StatusCode::OK.into_response())
+            }
             ApiRequest::Change(change) => self
                 .apply_write_detached(change, body)
                 .await

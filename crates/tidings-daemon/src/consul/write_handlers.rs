@@ -25,7 +25,7 @@ impl ConsulApi {
         };
         let write = match request {
             WriteRequest::Register { replaces_checks } => {
-                let (instance, texts) = Instance::from_register_body_with_warnings(&body)?;
+                let (instance, texts) = Instance::from_register_body(&body)?;
                 add_warnings(instance.id(), texts);
                 self.build_registration(instance, replaces_checks)?
             }
@@ -42,7 +42,7 @@ impl ConsulApi {
                 ConsulWrite::RegisterCheck(body.into())
             }
             WriteRequest::DeregisterCheck(check_id) => ConsulWrite::DeregisterCheck(check_id),
-            WriteRequest::Hear { check: check_id, status, output } => {
+            WriteRequest::UpdateTtl { check: check_id, status, output } => {
                 ConsulWrite::Heartbeat { check_id, status, output }
             }
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
+use tidings_consul::{DefinitionDirectory, DefinitionOptions};
 
 use crate::services::definition::ServiceDefinition;
 use crate::services::local_instance::{LocalInstance, RegistrationSource};
@@ -60,7 +61,6 @@ pub(super) fn native_instance(fields: &serde_json::Value) -> LocalInstance {
 /// Returns the instance that a Consul definition file with the service `definition` defines.
 pub(super) fn consul_instance(definition: &serde_json::Value) -> LocalInstance {
     let files = [("web.json".to_owned(), json!({ "service": definition }).to_string())].into();
-    LocalInstance::from_consul(
-        tidings_consul::parse_definition_files(&files).expect("a definition").remove(0),
-    )
+    let directory = DefinitionDirectory::parse(files, [].into(), &DefinitionOptions::default());
+    LocalInstance::from_consul(directory.expect("a definition").instances([]).remove(0))
 }

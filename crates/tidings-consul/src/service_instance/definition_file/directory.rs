@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Collected, DefinitionError, DefinitionOptions, Tolerance, base_name};
+use super::{Collected, DefinitionError, DefinitionOptions, base_name};
 use crate::health_check::Check;
 use crate::service_instance::Instance;
 
 /// The usable contents of a Consul configuration directory.
 ///
-/// Unlike [`Definitions`](super::Definitions), this accepts invalid HCL files and unsupported entries in HCL files.
+/// Invalid HCL files, and unsupported entries in HCL files, are reported but do not keep the rest from being used.
 #[derive(Debug, Clone, Default)]
 pub struct DefinitionDirectory {
     /// The error of each invalid HCL file.
@@ -40,9 +40,7 @@ impl DefinitionDirectory {
     ) -> Result<Self, DefinitionError> {
         let mut errors = Vec::new();
         loop {
-            let tolerance =
-                if unusable.is_empty() { Tolerance::UnsupportedHcl } else { Tolerance::MissingFiles };
-            match Collected::parse(&files, options, tolerance) {
+            match Collected::parse(&files, options, !unusable.is_empty()) {
                 Ok(Collected { instances: defined, warnings, problems, undefined, .. }) => {
                     let unusable =
                         unusable.into_iter().map(|(file, text)| (base_name(&file), text)).collect();

@@ -16,7 +16,6 @@ impl ConsulApi {
             AgentCommand::ForceLeave(name) => {
                 self.app_state.remove_node(&name).await.map(drop).map_err(to_request_error)
             }
-            _ => Err(RequestError::permission_denied("Tidings does not support this command")),
         }
     }
 

@@ -198,7 +198,7 @@ impl Change<'_> {
             return Err(unknown_service().into());
         };
         let previous_check_count = instance.checks().len();
-        let check_id = instance.add_check_and_return_id(body)?;
+        let check_id = instance.add_check(body)?;
         if instance.checks().len() > previous_check_count {
             self.inherit_moved_check_result(instance, &check_id);
         }

@@ -65,7 +65,7 @@ mod tests {
     fn status_changes_only_after_consecutive_results() {
         let body = br#"{"Name": "a", "Check": {"TCP": ":1", "Interval": "1s", "SuccessBeforePassing": 2,
             "FailuresBeforeWarning": 2, "FailuresBeforeCritical": 3}}"#;
-        let instance = Instance::from_register_body(body).expect("an instance");
+        let (instance, _) = Instance::from_register_body(body).expect("an instance");
         let mut thresholds =
             StatusThresholds::new(&instance.checks()[0], instance.check_options("service:a"));
         let steps = [

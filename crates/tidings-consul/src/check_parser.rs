@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use crate::check_options::{CheckOptions, GrpcTarget};
 use crate::error::RequestError;
-use crate::health_check::{Check, CheckKind, HttpCheckRequest, Status};
+use crate::health_check::{Check, CheckKind, CheckTls, GrpcTarget, HttpCheckRequest, Status};
 use crate::json_fields::JsonFields;
 use crate::unknown_fields;
 use crate::warnings::Warnings;
@@ -94,39 +93,41 @@ pub(crate) fn parse_check(
     service_name: &str,
     scripts: ScriptPolicy,
     warnings: &mut Warnings,
-) -> Result<(Check, CheckOptions), RequestError> {
+) -> Result<Check, RequestError> {
     reject_scripts_and_aliases(&fields, scripts)?;
-    let mut options = CheckOptions {
-        notes: warnings.or_default(fields.take_string("notes")),
-        failures_before_warning: warnings.or_default(fields.take_positive("failuresbeforewarning")),
-        max_output_bytes: warnings.or_default(fields.take_positive("outputmaxsize")),
-        ..CheckOptions::default()
-    };
-    let kind = take_kind(&mut fields, &mut options, warnings)?;
+    let notes = warnings.or_default(fields.take_string("notes"));
+    let mut failures_before_warning = warnings.or_default(fields.take_positive("failuresbeforewarning"));
+    let max_output_bytes = warnings.or_default(fields.take_positive("outputmaxsize"));
+    let kind = take_kind(&mut fields, warnings)?;
     let name = fields.take_string("name")?;
     let id = fields.take_first_non_empty_string(&["checkid", "id"])?;
     let successes_before_passing = fields.take_positive("successbeforepassing")?.unwrap_or(1);
     let failures_before_critical = fields.take_positive("failuresbeforecritical")?.unwrap_or(1);
-    if options.failures_before_warning.take_if(|failures| *failures > failures_before_critical).is_some() {
+    if failures_before_warning.take_if(|failures| *failures > failures_before_critical).is_some() {
         warnings.push("ignoring FailuresBeforeWarning, because it exceeds FailuresBeforeCritical");
     }
     let deregister_after = fields.take_duration("deregistercriticalserviceafter", warnings)?;
-    let default_timeout = if options.script.is_some() { DEFAULT_SCRIPT_TIMEOUT } else { DEFAULT_TIMEOUT };
+    let default_timeout =
+        if matches!(kind, CheckKind::Script(_)) { DEFAULT_SCRIPT_TIMEOUT } else { DEFAULT_TIMEOUT };
     let check = Check {
         id: if id.is_empty() { default_id.to_owned() } else { id },
         name: if name.is_empty() { format!("Service '{service_name}' check") } else { name },
-        every: take_interval_or_ttl(&mut fields, &kind, warnings)?.max(MIN_INTERVAL),
+        notes,
+        interval: take_interval_or_ttl(&mut fields, &kind, warnings)?.max(MIN_INTERVAL),
         kind,
-        limit: fields.take_duration("timeout", warnings)?.unwrap_or(default_timeout),
+        timeout: fields.take_duration("timeout", warnings)?.unwrap_or(default_timeout),
         remove_after: deregister_after.map(|delay| delay.max(MIN_DEREGISTER_AFTER)),
-        needed: (successes_before_passing, failures_before_critical),
+        successes_before_passing,
+        failures_before_warning,
+        failures_before_critical,
+        max_output_bytes,
         status: take_initial_status(&mut fields)?,
         output: String::new(),
-        heard: None,
+        last_heartbeat_at: None,
     };
     fields.discard(&IRRELEVANT_FIELDS);
     unknown_fields::ignore_or_reject(fields, &[], warnings)?;
-    Ok((check, options))
+    Ok(check)
 }
 
 /// Returns why this agent cannot run the kind of check that `fields` define, if it cannot.
@@ -169,12 +170,8 @@ fn reject_scripts_and_aliases(fields: &JsonFields, scripts: ScriptPolicy) -> Res
     Ok(())
 }
 
-/// Parses the check's target, and fills in the options that apply to that kind of check.
-fn take_kind(
-    fields: &mut JsonFields,
-    options: &mut CheckOptions,
-    warnings: &mut Warnings,
-) -> Result<CheckKind, RequestError> {
+/// Parses the check's target, with the options that apply to that kind of check.
+fn take_kind(fields: &mut JsonFields, warnings: &mut Warnings) -> Result<CheckKind, RequestError> {
     let targets: Vec<_> =
         TARGET_FIELDS.into_iter().filter(|name| fields.has_non_empty_field(&name.to_lowercase())).collect();
     let Some((&target_field, ignored_fields)) = targets.split_first() else { return Ok(CheckKind::Ttl) };
@@ -185,48 +182,33 @@ fn take_kind(
              two separate checks"
         ));
     }
-    let placeholder = |url: String, is_any_certificate| {
-        let method = "POST".to_owned();
-        let (headers, body) = Default::default();
-        CheckKind::Http(HttpCheckRequest { url, method, headers, body, is_any_certificate })
-    };
     match target_field {
-        "HTTP" => {
-            options.disable_redirects = warnings.or_default(fields.take_bool("disableredirects"));
-            options.tls_server_name = warnings.or_default(fields.take_optional_string("tlsservername"));
-            take_http_request(fields.take_string("http")?, fields).map(CheckKind::Http)
-        }
+        "HTTP" => take_http_request(fields, warnings).map(CheckKind::Http),
         "TCP" => {
-            take_tls_options(fields, "tcpusetls", options, warnings);
-            parse_host_port(&fields.take_string("tcp")?).map(CheckKind::Tcp).ok_or_else(|| {
+            let tls = take_optional_tls(fields, "tcpusetls", warnings);
+            let address = parse_host_port(&fields.take_string("tcp")?).ok_or_else(|| {
                 invalid_check("the TCP field must have the form HOST:PORT, with the port as a number")
-            })
+            })?;
+            Ok(CheckKind::Tcp { address, tls })
         }
         "GRPC" => {
-            take_tls_options(fields, "grpcusetls", options, warnings);
-            let target = options.grpc.insert(parse_grpc_target(fields.take_string("grpc")?.trim())?);
-            Ok(placeholder(format!("grpc://{}/{}", target.address, target.service), options.tls_skip_verify))
+            let tls = take_optional_tls(fields, "grpcusetls", warnings);
+            Ok(CheckKind::Grpc { target: parse_grpc_target(fields.take_string("grpc")?.trim())?, tls })
         }
-        "Args" => {
-            let args = options.script.insert(fields.take_string_list("args")?);
-            // Other nodes can see the URL, and arguments may be secret.
-            Ok(placeholder(format!("script:{}", args[0]), false))
-        }
+        "Args" => fields.take_string_list("args").map(CheckKind::Script),
         _ => Err(unsupported_kind(target_field)),
     }
 }
 
-fn take_tls_options(
+fn take_optional_tls(
     fields: &mut JsonFields,
     enabling_field: &str,
-    options: &mut CheckOptions,
     warnings: &mut Warnings,
-) {
-    options.use_tls = warnings.or_default(fields.take_bool(enabling_field));
-    if options.use_tls {
-        options.tls_skip_verify = warnings.or_default(fields.take_bool("tlsskipverify"));
-        options.tls_server_name = warnings.or_default(fields.take_optional_string("tlsservername"));
-    }
+) -> Option<CheckTls> {
+    warnings.or_default(fields.take_bool(enabling_field)).then(|| CheckTls {
+        skip_verify: warnings.or_default(fields.take_bool("tlsskipverify")),
+        server_name: warnings.or_default(fields.take_optional_string("tlsservername")),
+    })
 }
 
 fn take_interval_or_ttl(
@@ -253,7 +235,13 @@ fn take_initial_status(fields: &mut JsonFields) -> Result<Status, RequestError> 
         .ok_or_else(|| RequestError::bad_request("Status for checks must 'passing', 'warning', 'critical'"))
 }
 
-fn take_http_request(url: String, fields: &mut JsonFields) -> Result<HttpCheckRequest, RequestError> {
+fn take_http_request(
+    fields: &mut JsonFields,
+    warnings: &mut Warnings,
+) -> Result<HttpCheckRequest, RequestError> {
+    let disable_redirects = warnings.or_default(fields.take_bool("disableredirects"));
+    let server_name = warnings.or_default(fields.take_optional_string("tlsservername"));
+    let url = fields.take_string("http")?;
     let lowercase_url = url.to_ascii_lowercase();
     if !lowercase_url.starts_with("http://") && !lowercase_url.starts_with("https://") {
         return Err(invalid_check("the HTTP field must be a URL that starts with http:// or https://"));
@@ -263,7 +251,8 @@ fn take_http_request(url: String, fields: &mut JsonFields) -> Result<HttpCheckRe
         method: fields.take_optional_string("method")?.unwrap_or_else(|| "GET".to_owned()),
         headers: fields.take_string_multimap("header")?,
         body: fields.take_string("body")?,
-        is_any_certificate: fields.take_bool("tlsskipverify")?,
+        tls: CheckTls { skip_verify: fields.take_bool("tlsskipverify")?, server_name },
+        disable_redirects,
     })
 }
 

@@ -39,49 +39,69 @@ impl Status {
 }
 
 /// A health check of a service instance: its definition and its latest result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// The check's ID (`CheckID`), by which clients address TTL updates to it.
     pub id: String,
     /// The check's human-readable name.
     pub name: String,
-    /// The type of check, with the target to probe for an HTTP or TCP check.
+    /// A description of the check for people.
+    pub notes: String,
+    /// The type of check, with the target to probe.
     pub kind: CheckKind,
-    /// The interval between runs of an HTTP or TCP check, or the TTL of a TTL check.
-    pub every: Duration,
+    /// The interval between runs of the check, or the TTL of a TTL check.
+    pub interval: Duration,
     /// The timeout for one run of the check.
-    pub limit: Duration,
+    pub timeout: Duration,
     /// How long the check may stay critical before its instance is deregistered
     /// (`DeregisterCriticalServiceAfter`). `None` means that the instance is never deregistered.
     pub remove_after: Option<Duration>,
-    /// How many consecutive results change the status, as a pair: (successes needed to become passing,
-    /// failures needed to become critical).
-    pub needed: (u16, u16),
+    /// How many consecutive successes make the check pass.
+    pub successes_before_passing: u16,
+    /// How many consecutive failures turn a passing check into a warning.
+    pub failures_before_warning: Option<u16>,
+    /// How many consecutive failures make the check critical.
+    pub failures_before_critical: u16,
+    /// The number of bytes to which outputs are truncated (`OutputMaxSize`).
+    pub(crate) max_output_bytes: Option<usize>,
     /// The check's current status.
     pub status: Status,
     /// The text that came with the latest result, truncated to 512 bytes.
     pub output: String,
     /// The time of the latest result in milliseconds since the Unix epoch, or `None` before the first result.
     /// The countdown of a TTL check runs from this time, so registering a TTL check can also set it.
-    #[serde(default)]
-    pub heard: Option<u64>,
+    pub last_heartbeat_at: Option<u64>,
 }
 
 /// The type of a health check, which determines how its result is obtained.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckKind {
     /// The instance must report its own status before the time to live (TTL) expires.
     Ttl,
-    /// The agent opens a TCP connection to the given `HOST:PORT`.
-    Tcp(String),
-    /// The agent sends the given HTTP request, or makes a [gRPC call](crate::CheckOptions::grpc).
+    /// The agent opens a TCP connection.
+    Tcp {
+        /// The server's `HOST:PORT`.
+        address: String,
+        /// The settings of the handshake, if the check has `TCPUseTLS`.
+        tls: Option<CheckTls>,
+    },
+    /// The agent sends the given HTTP request.
     Http(HttpCheckRequest),
+    /// The agent calls `grpc.health.v1`.
+    Grpc {
+        /// The server and the service to ask about.
+        target: GrpcTarget,
+        /// The settings of the handshake, if the check has `GRPCUseTLS`.
+        tls: Option<CheckTls>,
+    },
+    /// The agent runs a program. The list has the program and its arguments, and is never empty.
+    Script(Vec<String>),
 }
 
 /// The request that an HTTP health check sends.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpCheckRequest {
-    /// The URL to request, starting with `http://` or `https://`, or with `grpc://` for a gRPC check.
+    /// The URL to request, starting with `http://` or `https://`.
     pub url: String,
     /// The HTTP method, which defaults to `GET`.
     pub method: String,
@@ -89,12 +109,32 @@ pub struct HttpCheckRequest {
     pub headers: BTreeMap<String, Vec<String>>,
     /// The request body, which may be empty.
     pub body: String,
-    /// Whether TLS certificate verification is skipped (`TLSSkipVerify`).
-    pub is_any_certificate: bool,
+    /// The settings for `https://` URLs.
+    pub tls: CheckTls,
+    /// Whether a redirect counts as the final response.
+    pub disable_redirects: bool,
+}
+
+/// The server and service whose health a gRPC check requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrpcTarget {
+    /// The server's `HOST:PORT`.
+    pub address: String,
+    /// The name of the gRPC service, or an empty string for the server as a whole.
+    pub service: String,
+}
+
+/// How a health check verifies the certificate of its target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckTls {
+    /// Whether the check accepts any certificate (`TLSSkipVerify`).
+    pub skip_verify: bool,
+    /// The name to use instead of the target's host, for SNI and to verify the certificate (`TLSServerName`).
+    pub server_name: Option<String>,
 }
 
 /// The maximum number of bytes of a check's output that are stored and gossiped to all nodes.
-pub(crate) const MAX_OUTPUT_BYTES: usize = 512;
+const MAX_OUTPUT_BYTES: usize = 512;
 /// The output that an HTTP or TCP health check shows after an agent restart, until the check runs again. A
 /// check that was already critical keeps its old output.
 const AWAITING_RECHECK_OUTPUT: &str = "not checked since the agent started";
@@ -111,7 +151,7 @@ impl Check {
         self.status = previous.status;
         self.output.clone_from(&previous.output);
         // As in Consul, registering a running TTL again restarts it.
-        self.heard = previous.heard.filter(|_| !self.has_active_ttl_countdown());
+        self.last_heartbeat_at = previous.last_heartbeat_at.filter(|_| !self.has_active_ttl_countdown());
     }
 
     /// Returns whether this is a TTL check that is not critical, and would therefore expire without an
@@ -124,8 +164,9 @@ impl Check {
     /// result never exceeds the TTL, even if the clock was set back.
     #[must_use]
     pub fn remaining_ttl(&self, now_ms: u64) -> Duration {
-        let elapsed_ms = self.heard.map_or(0, |last_result_ms| now_ms.saturating_sub(last_result_ms));
-        self.every.saturating_sub(Duration::from_millis(elapsed_ms))
+        let elapsed_ms =
+            self.last_heartbeat_at.map_or(0, |last_result_ms| now_ms.saturating_sub(last_result_ms));
+        self.interval.saturating_sub(Duration::from_millis(elapsed_ms))
     }
 
     /// Updates a check loaded from disk after the agent restarts. A TTL may have expired in the meantime, and
@@ -154,7 +195,7 @@ impl Check {
     /// Records a check result received at `now_ms`, truncating its output. Returns whether the status
     /// changed.
     pub(crate) fn record_result(&mut self, status: Status, output: &str, now_ms: u64) -> bool {
-        self.heard = Some(now_ms);
+        self.last_heartbeat_at = Some(now_ms);
         truncate_output(output, MAX_OUTPUT_BYTES).clone_into(&mut self.output);
         let previous_status = std::mem::replace(&mut self.status, status);
         previous_status != status
@@ -166,23 +207,49 @@ impl Check {
         self.kind == CheckKind::Ttl
     }
 
-    /// Returns whether `other` has the same type, target, timing and thresholds. IDs, names and results are
-    /// ignored.
+    /// Returns how many bytes of the check's output are kept.
+    #[must_use]
+    pub fn output_limit(&self) -> usize {
+        self.max_output_bytes.map_or(MAX_OUTPUT_BYTES, |bytes| bytes.min(MAX_OUTPUT_BYTES))
+    }
+
+    /// Returns whether `other` differs from this check at most in its name and its latest result.
     #[must_use]
     pub fn has_same_definition(&self, other: &Self) -> bool {
-        let definition =
-            |check: &Self| (check.kind.clone(), check.every, check.limit, check.remove_after, check.needed);
+        let definition = |check: &Self| Self {
+            name: String::new(),
+            status: Status::Critical,
+            output: String::new(),
+            last_heartbeat_at: None,
+            ..check.clone()
+        };
         definition(self) == definition(other)
     }
 }
 
-/// Formats the check's definition for people: `ttl:15s`, `tcp://10.0.0.7:80` or a URL.
+impl CheckKind {
+    /// Returns the check's `Type` in Consul's API.
+    pub(crate) fn as_str(&self) -> &'static str {
+        match self {
+            Self::Ttl => "ttl",
+            Self::Tcp { .. } => "tcp",
+            Self::Http(_) => "http",
+            Self::Grpc { .. } => "grpc",
+            Self::Script(_) => "script",
+        }
+    }
+}
+
+/// Formats the check's definition for people: `ttl:15s`, `tcp://10.0.0.7:80`, `script:PROGRAM` or a URL.
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            CheckKind::Ttl => write!(f, "ttl:{:?}", self.every),
-            CheckKind::Tcp(address) => write!(f, "tcp://{address}"),
+            CheckKind::Ttl => write!(f, "ttl:{:?}", self.interval),
+            CheckKind::Tcp { address, .. } => write!(f, "tcp://{address}"),
             CheckKind::Http(request) => f.write_str(&request.url),
+            CheckKind::Grpc { target, .. } => write!(f, "grpc://{}/{}", target.address, target.service),
+            // Other nodes can see this text, and arguments may be secret.
+            CheckKind::Script(args) => write!(f, "script:{}", args[0]),
         }
     }
 }

@@ -6,7 +6,6 @@
 //! the Consul-specific data. The [`Directory`] indexes the registrations of all nodes and answers each
 //! [`ReadRequest`].
 
-mod check_options;
 mod check_parser;
 mod error;
 mod filter;
@@ -21,10 +20,9 @@ mod service_instance;
 mod unknown_fields;
 mod warnings;
 
-pub use check_options::{CheckOptions, GrpcTarget};
 pub use check_parser::validate_check;
 pub use error::RequestError;
-pub use health_check::{Check, CheckKind, HttpCheckRequest, Status};
+pub use health_check::{Check, CheckKind, CheckTls, GrpcTarget, HttpCheckRequest, Status};
 pub use request::{AgentCommand, ApiRequest, KvRequest, ReadRequest, WriteRequest};
 pub use response::{LatestCheckOutputs, ReadResponse};
 pub use service_catalog::{Directory, Host, ServiceEndpoint, WatchScope};

@@ -6,16 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_services::{Health, Label, Registration};
 
-use crate::check_options::CheckOptions;
 use crate::check_parser::{ScriptPolicy, parse_check};
 use crate::error::RequestError;
-use crate::health_check::{Check, CheckKind, Status, truncate_output};
+use crate::health_check::{Check, Status, truncate_output};
 use crate::json_fields::JsonFields;
 use crate::warnings::Warnings;
 use crate::{name_conversion, unknown_fields};
@@ -103,8 +101,6 @@ pub(crate) struct Weights {
 pub struct Instance {
     pub(crate) service: ConsulService,
     checks: Vec<Check>,
-    /// The options of those checks that have any, by check ID.
-    check_options: BTreeMap<String, CheckOptions>,
     /// Why clients of the native Tidings API cannot use the instance even if its health checks pass, for
     /// example because it has no port. `None` if they can use it.
     unfit: Option<String>,
@@ -171,7 +167,6 @@ impl Instance {
         let mut instance = Self {
             service,
             checks: Vec::new(),
-            check_options: BTreeMap::new(),
             unfit: None,
             file_check_ids: None,
             sources: SourceFiles::default(),
@@ -179,19 +174,15 @@ impl Instance {
         for (index, definition) in check_definitions.into_iter().enumerate() {
             let suffix = if has_single_check { String::new() } else { format!(":{}", index + 1) };
             let default_id = format!("service:{}{suffix}", instance.service.id);
-            let (check, options) =
-                parse_check(definition, &default_id, &instance.service.name, scripts, warnings)?;
-            instance.upsert_check(check, options);
+            let check = parse_check(definition, &default_id, &instance.service.name, scripts, warnings)?;
+            instance.upsert_check(check);
         }
         Ok(instance)
     }
 
     /// Adds a check, replacing any existing check with the same ID.
-    fn upsert_check(&mut self, check: Check, options: CheckOptions) {
+    fn upsert_check(&mut self, check: Check) {
         self.remove_check(&check.id);
-        if options != CheckOptions::default() {
-            self.check_options.insert(check.id.clone(), options);
-        }
         self.checks.push(check);
     }
 
@@ -211,13 +202,13 @@ impl Instance {
         warnings: &mut Warnings,
     ) -> Result<String, RequestError> {
         let fields = JsonFields::from_body(body)?;
-        let (mut check, options) = parse_check(fields, "", &self.service.name, scripts, warnings)?;
+        let mut check = parse_check(fields, "", &self.service.name, scripts, warnings)?;
         if check.id.is_empty() {
             check.id.clone_from(&check.name);
         }
         let id = check.id.clone();
         check.inherit_result_from(self.find_check(&id));
-        self.upsert_check(check, options);
+        self.upsert_check(check);
         Ok(id)
     }
 
@@ -227,7 +218,7 @@ impl Instance {
     /// stands for the instance's only TTL check, if the check with that ID is of another kind.
     #[must_use]
     pub fn heartbeat_target(&self, check_id: &str) -> Option<&Check> {
-        let check = self.find_check(check_id).filter(|_| !self.is_unsupported_check(check_id))?;
+        let check = self.find_check(check_id).filter(|check| !check.is_unsupported())?;
         if check.is_ttl() {
             return Some(check);
         }
@@ -239,7 +230,6 @@ impl Instance {
     /// Removes the check with the given ID, if the instance has one.
     pub fn remove_check(&mut self, id: &str) {
         self.checks.retain(|check| check.id != id);
-        self.check_options.remove(id);
     }
 
     /// Returns the instance's Consul service ID, which is unique on its node.
@@ -273,13 +263,6 @@ impl Instance {
         self.checks.iter().find(|check| check.id == check_id)
     }
 
-    /// Returns the options of the check with the given ID, or the defaults if there is no such check.
-    #[must_use]
-    pub fn check_options(&self, check_id: &str) -> &CheckOptions {
-        static DEFAULTS: LazyLock<CheckOptions> = LazyLock::new(CheckOptions::default);
-        self.check_options.get(check_id).unwrap_or(&DEFAULTS)
-    }
-
     /// Records a result for the check `check_id`, received at `now_ms` (milliseconds since the Unix epoch).
     /// Returns whether the check's status changed, or `None` if there is no such check.
     pub fn record_check_result(
@@ -289,11 +272,11 @@ impl Instance {
         output: &str,
         now_ms: u64,
     ) -> Option<bool> {
-        if self.is_unsupported_check(check_id) {
+        let check = self.checks.iter_mut().find(|check| check.id == check_id)?;
+        if check.is_unsupported() {
             return Some(false);
         }
-        let max_bytes = self.check_options(check_id).max_output_bytes.unwrap_or(usize::MAX);
-        let check = self.checks.iter_mut().find(|check| check.id == check_id)?;
+        let max_bytes = check.max_output_bytes.unwrap_or(usize::MAX);
         if output.len() > max_bytes {
             let kept = truncate_output(output, max_bytes);
             let output = format!("{kept} ... (captured {} of {} bytes)", kept.len(), output.len());
@@ -306,7 +289,7 @@ impl Instance {
     /// check that is not critical.
     pub fn start_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
-            check.heard.get_or_insert(now_ms);
+            check.last_heartbeat_at.get_or_insert(now_ms);
         }
     }
 
@@ -314,7 +297,7 @@ impl Instance {
     /// since the Unix epoch).
     pub fn renew_ttls(&mut self, now_ms: u64) {
         for check in self.checks.iter_mut().filter(|check| check.has_active_ttl_countdown()) {
-            check.heard = Some(now_ms);
+            check.last_heartbeat_at = Some(now_ms);
         }
     }
 
@@ -382,28 +365,18 @@ impl Instance {
     pub fn consul_field_json(&self) -> Value {
         let mut field = serde_json::to_value(&self.service).unwrap_or_default();
         if !self.checks.is_empty() {
-            field["Checks"] = self.checks.iter().map(|check| self.gossiped_check(check)).collect();
-            // The types have a field of their own, because earlier releases reject a longer check array.
-            field["CheckTypes"] = self.checks.iter().map(|check| self.check_type(check)).collect();
+            field["Checks"] = self.checks.iter().map(gossiped_check).collect();
+            // The types have a field of their own, because 0.1.5 reads them from there.
+            field["CheckTypes"] = self.checks.iter().map(|check| check.kind.as_str()).collect();
         }
         field
     }
+}
 
-    fn gossiped_check(&self, check: &Check) -> Value {
-        match self.check_options(&check.id).notes.as_str() {
-            "" => json!([check.id, check.name, check.status, check.output]),
-            notes => json!([check.id, check.name, check.status, check.output, notes]),
-        }
-    }
-
-    fn check_type(&self, check: &Check) -> &'static str {
-        match check.kind {
-            CheckKind::Ttl => "ttl",
-            CheckKind::Tcp(_) => "tcp",
-            CheckKind::Http(_) if self.check_options(&check.id).grpc.is_some() => "grpc",
-            CheckKind::Http(_) if self.check_options(&check.id).script.is_some() => "script",
-            CheckKind::Http(_) => "http",
-        }
+fn gossiped_check(check: &Check) -> Value {
+    match check.notes.as_str() {
+        "" => json!([check.id, check.name, check.status, check.output]),
+        notes => json!([check.id, check.name, check.status, check.output, notes]),
     }
 }
 
@@ -566,24 +539,6 @@ mod tests {
             (after_expiry[1].status, after_expiry[1].output.as_str()),
             (Status::Critical, "TTL expired")
         );
-    }
-
-    #[test]
-    fn earlier_releases_find_a_failing_placeholder_for_a_check_they_cannot_run() {
-        for target in [
-            r#""GRPC": "[::1]:1/pay""#,
-            r#""TCP": ":1", "TCPUseTLS": true"#,
-            r#""HTTP": "http://a/", "DisableRedirects": true"#,
-            r#""HTTP": "https://a/", "TLSServerName": "b""#,
-        ] {
-            let body = format!(r#"{{"Name":"a","Check":{{{target},"Interval":"1s","Status":"passing"}}}}"#);
-            let instance = parse_instance(&body);
-            let saved = json!(instance);
-            let placeholder = Check::deserialize(&saved["checks"][0]).expect("a check");
-            assert_eq!(placeholder.status, Status::Critical, "{target}");
-            assert!(matches!(placeholder.kind, CheckKind::Tcp(address) if !address.contains(':')));
-            assert_eq!(Instance::deserialize(saved).ok(), Some(instance));
-        }
     }
 
     #[test]

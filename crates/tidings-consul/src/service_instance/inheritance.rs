@@ -1,7 +1,7 @@
 //! Decides which results an instance takes over from the registration that it replaces.
 
 use super::Instance;
-use crate::health_check::Check;
+use crate::health_check::{Check, CheckKind};
 
 impl Instance {
     /// Carries state over from `previous`, the instance with the same ID that this registration replaces.
@@ -17,26 +17,26 @@ impl Instance {
             check.inherit_result_from(predecessor);
             // Reading a file is no sign of life from the instance, so it must not restart a TTL.
             if let Some(predecessor) = predecessor.filter(|_| is_from_file) {
-                check.heard = predecessor.heard;
+                check.last_heartbeat_at = predecessor.last_heartbeat_at;
             }
         }
         for check in previous.checks.iter().filter(|_| !replace_checks) {
             // Checks that were removed from the files are dropped, whereas those that were added over HTTP stay.
             let was_removed = is_from_file && previous.is_file_check(&check.id);
             if !was_removed && self.find_check(&check.id).is_none() {
-                self.upsert_check(check.clone(), previous.check_options(&check.id).clone());
+                self.upsert_check(check.clone());
             }
         }
         // A script may run only as long as a file defines it, so the instance stays tied to that file.
-        if !is_from_file && self.check_options.values().any(|options| options.script.is_some()) {
+        if !is_from_file && self.checks.iter().any(|check| matches!(check.kind, CheckKind::Script(_))) {
             self.file_check_ids.clone_from(&previous.file_check_ids);
         }
     }
 
     /// Copies the latest result of `previous` to this instance's check with the same ID, if there is one.
     pub fn inherit_check_result(&mut self, previous: &Check) {
-        if !self.is_unsupported_check(&previous.id)
-            && let Some(check) = self.checks.iter_mut().find(|check| check.id == previous.id)
+        if let Some(check) = self.checks.iter_mut().find(|check| check.id == previous.id)
+            && !check.is_unsupported()
         {
             check.inherit_result_from(Some(previous));
         }
@@ -47,13 +47,10 @@ impl Instance {
     /// A default ID is only a position, which changes when another check is inserted. Such checks are therefore
     /// matched by what they test. If several could be meant, the worst result counts.
     fn predecessor<'a>(&self, check: &Check, previous: &'a Self) -> Option<&'a Check> {
-        if self.is_unsupported_check(&check.id) {
+        if check.is_unsupported() {
             return None;
         }
-        let is_same = |new: &Check, old: &Check| {
-            (&new.kind, &new.name) == (&old.kind, &old.name)
-                && self.check_options(&new.id).script == previous.check_options(&old.id).script
-        };
+        let is_same = |new: &Check, old: &Check| (&new.kind, &new.name) == (&old.kind, &old.name);
         let is_alike = |old: &&Check| self.has_default_id(old) && is_same(check, old);
         let alike = previous.checks.iter().filter(is_alike);
         let remaining = self
@@ -62,7 +59,7 @@ impl Instance {
             .filter(|new| self.has_default_id(new) && alike.clone().any(|old| is_same(new, old)));
         // If one of several such checks was removed, the position says nothing.
         if self.is_from_file() && self.has_default_id(check) && remaining.count() < alike.clone().count() {
-            return alike.max_by_key(|old| (old.every == check.every, old.status, old.id == check.id));
+            return alike.max_by_key(|old| (old.interval == check.interval, old.status, old.id == check.id));
         }
         let namesake = previous.find_check(&check.id);
         let is_in_place = namesake.is_some_and(|old| is_same(check, old));

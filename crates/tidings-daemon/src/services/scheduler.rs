@@ -70,7 +70,7 @@ impl Scheduler {
         let started_at = Instant::now();
         let pinned = target.pinned.as_ref();
         let mut result = match probe {
-            Probe::Consul(check, options) => consul::run_check(check, options, pinned).await,
+            Probe::Consul(check) => consul::run_check(check, pinned).await,
             Probe::Native(schedule) => {
                 let address = self.socket_address(target);
                 let uses_node_address = target.ip.is_none() && schedule.check.uses_instance_address();

@@ -158,7 +158,7 @@ impl DefinitionDirectory {
 
 impl Instance {
     fn copy_check(&mut self, holder: &Self, check: &Check) {
-        self.upsert_check(check.clone(), holder.check_options(&check.id).clone());
+        self.upsert_check(check.clone());
         self.sources
             .checks
             .extend(holder.sources.checks.get(&check.id).map(|file| (check.id.clone(), file.clone())));

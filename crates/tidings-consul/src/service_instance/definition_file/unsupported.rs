@@ -6,7 +6,6 @@
 use serde_json::Value;
 
 use super::{Collected, DefinitionError, FileParser, JsonObject};
-use crate::check_options::CheckOptions;
 use crate::check_parser::unsupported_reason;
 use crate::health_check::{Check, CheckKind, Status};
 use crate::json_fields::JsonFields;
@@ -39,28 +38,32 @@ impl FileParser<'_> {
     }
 }
 
-impl Instance {
-    pub(in crate::service_instance) fn is_unsupported_check(&self, check_id: &str) -> bool {
-        self.check_options(check_id).notes.starts_with(NOTES_PREFIX)
+impl Check {
+    pub(in crate::service_instance) fn is_unsupported(&self) -> bool {
+        self.notes.starts_with(NOTES_PREFIX)
     }
+}
 
+impl Instance {
     pub(super) fn explain_unsupported_checks(&mut self) {
-        for check in &mut self.checks {
-            let notes = self.check_options.get(&check.id).map(|options| &options.notes);
-            if let Some(notes) = notes.filter(|notes| notes.starts_with(NOTES_PREFIX)) {
-                check.status = Status::Critical;
-                check.output.clone_from(notes);
-            }
+        for check in self.checks.iter_mut().filter(|check| check.is_unsupported()) {
+            check.status = Status::Critical;
+            check.output.clone_from(&check.notes);
         }
     }
 
     /// Makes the instance's script checks critical for good, for an agent that no longer allows scripts.
     pub fn disable_scripts(&mut self) {
         for check in self.checks.clone() {
-            if self.check_options(&check.id).script.is_some() {
-                let notes = format!("{NOTES_PREFIX}scripts are disabled on this agent");
-                let replacement = Check { kind: CheckKind::Ttl, remove_after: None, ..check };
-                self.upsert_check(replacement, CheckOptions { notes, ..CheckOptions::default() });
+            if matches!(check.kind, CheckKind::Script(_)) {
+                self.upsert_check(Check {
+                    notes: format!("{NOTES_PREFIX}scripts are disabled on this agent"),
+                    kind: CheckKind::Ttl,
+                    remove_after: None,
+                    failures_before_warning: None,
+                    max_output_bytes: None,
+                    ..check
+                });
             }
         }
         self.explain_unsupported_checks();

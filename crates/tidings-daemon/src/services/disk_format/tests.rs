@@ -275,6 +275,21 @@ fn loads_the_files_of_earlier_releases_without_loss() {
     );
 }
 
+/// Returns the instance in a saved line, without its checksum, and with each Consul check in its placeholder's place.
+fn row_without_placeholders(line: &str) -> Option<serde_json::Value> {
+    let record: serde_json::Value = serde_json::from_str(line.trim_end_matches(',')).ok()?;
+    let mut row = record.get("registered").unwrap_or(&record).clone();
+    row.as_object_mut()?.remove("checksum");
+    if let Some(consul) = row.get_mut("consul")
+        && let Some(extended_checks) = consul.as_object_mut()?.remove("extended_checks")
+    {
+        for check in consul["checks"].as_array_mut()? {
+            *check = extended_checks.get(check["id"].as_str()?).unwrap_or(check).clone();
+        }
+    }
+    Some(row)
+}
+
 /// The files are those of a release 0.1.1 agent that was killed, so most changes are still in the journal.
 #[test]
 fn loads_and_rewrites_the_records_of_release_0_1_1_unchanged() {
@@ -286,10 +301,10 @@ fn loads_and_rewrites_the_records_of_release_0_1_1_unchanged() {
     );
     let saved_text =
         ["services", "services.journal"].map(|name| fs::read_to_string(dir.join(name)).expect(name)).concat();
+    let saved_rows: Vec<_> = saved_text.lines().filter_map(row_without_placeholders).collect();
     for instance in &loaded.instances {
-        // Each saved record ends with a checksum, and a drain does not outlast the boot that it was saved in.
-        let row = serde_json::to_string(&InstanceRow::new(instance)).expect("JSON");
-        assert!(saved_text.contains(&format!("{},\"checksum\"", &row[..row.len() - 1])), "{row}");
+        let row = serde_json::to_value(InstanceRow::new(instance)).expect("JSON");
+        assert!(saved_rows.contains(&row), "{row}");
     }
     let hostnames = loaded.instances.iter().map(|instance| instance.hostname.as_deref());
     assert_eq!(Vec::from_iter(hostnames), [Some("db..invalid"), None, None, Some("localhost"), None]);

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use tidings_consul::{Check, CheckKind, CheckOptions, GrpcTarget, HttpCheckRequest, Status};
+use tidings_consul::{Check, CheckKind, CheckTls, GrpcTarget, HttpCheckRequest, Status};
 use url::{ParseError, Position, Url};
 
 use super::tls::{self, TlsOptions};
@@ -24,44 +24,42 @@ const MAX_REDIRECTS: usize = 10;
 /// Fails if the instance gave no response that has a status, or if the run was inconclusive.
 pub(crate) async fn run_check(
     check: &Check,
-    options: &CheckOptions,
     pinned: Option<&PinnedHost>,
 ) -> Result<(Status, String), CheckError> {
-    if let Some(args) = &options.script {
-        return shell_command::run_script_check(args, check.limit, options.output_limit()).await;
+    let timeout = check.timeout;
+    match &check.kind {
+        CheckKind::Ttl => Ok((check.status, check.output.clone())),
+        CheckKind::Tcp { address, tls } => check_tcp(address, tls.as_ref(), pinned, timeout).await,
+        CheckKind::Http(definition) => check_http(definition, pinned, timeout).await,
+        CheckKind::Grpc { target, tls } => check_grpc(target, tls.as_ref(), pinned, timeout).await,
+        CheckKind::Script(args) => shell_command::run_script_check(args, timeout, check.output_limit()).await,
     }
-    let tls = options.use_tls.then(|| TlsOptions {
-        skip_verify: options.tls_skip_verify,
-        server_name: options.tls_server_name.clone(),
-    });
-    match (&options.grpc, &check.kind) {
-        (Some(target), _) => check_grpc(target, tls.as_ref(), pinned, check.limit).await,
-        (None, CheckKind::Tcp(address)) => check_tcp(address, tls.as_ref(), pinned, check.limit).await,
-        (None, CheckKind::Http(definition)) => check_http(definition, options, pinned, check.limit).await,
-        (None, CheckKind::Ttl) => Ok((check.status, check.output.clone())),
-    }
+}
+
+fn tls_options(tls: &CheckTls) -> TlsOptions {
+    TlsOptions { skip_verify: tls.skip_verify, server_name: tls.server_name.clone() }
 }
 
 async fn check_grpc(
     target: &GrpcTarget,
-    tls: Option<&TlsOptions>,
+    tls: Option<&CheckTls>,
     pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
-    let GrpcTarget { address, service, .. } = target;
-    grpc::run_grpc_check(address, service, tls, pinned, timeout).await?;
+    let GrpcTarget { address, service } = target;
+    grpc::run_grpc_check(address, service, tls.map(tls_options).as_ref(), pinned, timeout).await?;
     let slash = if service.is_empty() { "" } else { "/" };
     Ok((Status::Passing, format!("gRPC check {address}{slash}{service}: success")))
 }
 
 async fn check_tcp(
     address: &str,
-    tls: Option<&TlsOptions>,
+    tls: Option<&CheckTls>,
     pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     match tls {
-        Some(options) => tls::run_handshake_check(address, options, pinned, timeout).await?,
+        Some(tls) => tls::run_handshake_check(address, &tls_options(tls), pinned, timeout).await?,
         None => tcp::run_tcp_check(address, pinned, timeout).await?,
     }
     let protocol = if tls.is_some() { "TCP+TLS" } else { "TCP" };
@@ -70,12 +68,11 @@ async fn check_tcp(
 
 async fn check_http(
     definition: &HttpCheckRequest,
-    options: &CheckOptions,
     pinned: Option<&PinnedHost>,
     timeout: Duration,
 ) -> Result<(Status, String), CheckError> {
     let url = parse_url(&definition.url).map_err(http::invalid_request_error)?;
-    let request = build_request(definition, options, &url).map_err(http::invalid_request_error)?;
+    let request = build_request(definition, &url).map_err(http::invalid_request_error)?;
     let response = http::run_http_check(request, pinned, timeout).await?;
     let status = match response.status {
         status if status.is_success() => Status::Passing,
@@ -99,19 +96,12 @@ fn parse_url(text: &str) -> Result<Url, ParseError> {
     }
 }
 
-fn build_request(
-    definition: &HttpCheckRequest,
-    options: &CheckOptions,
-    url: &Url,
-) -> Result<http::CheckRequest, Box<dyn Error>> {
+fn build_request(definition: &HttpCheckRequest, url: &Url) -> Result<http::CheckRequest, Box<dyn Error>> {
     let mut request = http::CheckRequest::from_url(url)?;
     request.method = definition.method.parse()?;
     request.body = definition.body.clone().into();
-    request.max_redirects = if options.disable_redirects { 0 } else { MAX_REDIRECTS };
-    request.tls = TlsOptions {
-        skip_verify: definition.is_any_certificate,
-        server_name: options.tls_server_name.clone(),
-    };
+    request.max_redirects = if definition.disable_redirects { 0 } else { MAX_REDIRECTS };
+    request.tls = tls_options(&definition.tls);
     request.headers.insert(header::USER_AGENT, HeaderValue::from_static("Consul Health Check"));
     request.headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
     request.header_spellings = definition.headers.keys().cloned().collect();

@@ -53,7 +53,7 @@ struct CheckProgress {
 }
 
 impl CheckProgress {
-    fn new(instance: &Instance, check: &Check, now: Now) -> Self {
+    fn new(check: &Check, now: Now) -> Self {
         let mut runs = ProbeRuns::default();
         runs.awaits_result = !check.is_ttl();
         runs.has_passed = check.is_ttl() && check.status != Status::Critical;
@@ -61,7 +61,7 @@ impl CheckProgress {
         let delay = if check.is_ttl() { check.remaining_ttl(now.unix_ms) } else { Duration::ZERO };
         Self {
             runs,
-            thresholds: StatusThresholds::new(check, instance.check_options(&check.id)),
+            thresholds: StatusThresholds::new(check),
             output_throttle: OutputThrottle::new(published_output, now.instant),
             critical_since: (check.status == Status::Critical).then_some(now.instant),
             heartbeat_output: String::new(),
@@ -72,7 +72,7 @@ impl CheckProgress {
 
 impl ConsulChecks {
     pub(super) fn new(instance: Instance, now: Now) -> Self {
-        let to_progress = |check: &Check| (check.id.clone(), CheckProgress::new(&instance, check, now));
+        let to_progress = |check: &Check| (check.id.clone(), CheckProgress::new(check, now));
         let progress = instance.checks().iter().map(to_progress).collect();
         Self { instance, progress }
     }
@@ -95,8 +95,7 @@ impl ConsulChecks {
             };
             let is_unchanged = has_same_address
                 && old_check.has_same_definition(check)
-                && previous.instance.check_options(&check.id) == self.instance.check_options(&check.id)
-                && (!check.is_ttl() || old_check.heard == check.heard);
+                && (!check.is_ttl() || old_check.last_heartbeat_at == check.last_heartbeat_at);
             if is_unchanged {
                 progress.clone_from(old_progress);
             } else {
@@ -129,15 +128,21 @@ impl ConsulChecks {
     /// of a critical check that passed earlier, so the first new result alone decides.
     pub(super) fn carry_over(&mut self, carried: CarriedHealth<'_>, now: Now) {
         // A check that was edited during the restart is new, and has no result yet.
-        let is_unchecked = |check: &Check| check.status == Status::Critical && check.heard.is_none();
+        let is_unchecked =
+            |check: &Check| check.status == Status::Critical && check.last_heartbeat_at.is_none();
         let lacks_result = |check: &Check| !check.is_ttl() && (check.awaits_recheck() || is_unchecked(check));
         for check in self.instance.checks().to_vec().into_iter().filter(lacks_result) {
             if let Some(passing) = carried.find(&check.id)
                 && let Some((status, output)) = &passing.consul_result
                 && let Some(progress) = self.progress.get_mut(&check.id)
             {
-                let is_current =
-                    carried.is_current(passing, &check.to_string(), check.every, check.limit, now.unix_ms);
+                let is_current = carried.is_current(
+                    passing,
+                    &check.to_string(),
+                    check.interval,
+                    check.timeout,
+                    now.unix_ms,
+                );
                 progress.runs.carry_over(passing.passed_at_ms, is_current);
                 progress.critical_since = None;
                 self.instance.record_check_result(&check.id, *status, output, passing.passed_at_ms);
@@ -192,7 +197,7 @@ impl ConsulChecks {
     ) {
         let Some(check) = self.instance.find_check(check_id).filter(|check| check.is_ttl()) else { return };
         let Some(progress) = self.progress.get_mut(check_id) else { return };
-        progress.timer = Some(Timer::after(check.every, now));
+        progress.timer = Some(Timer::after(check.interval, now));
         output.clone_into(&mut progress.heartbeat_output);
         self.record_ttl_result(check_id, status, output, now, effects);
     }
@@ -287,7 +292,7 @@ impl ConsulChecks {
     /// Times the next probe of each check that does not expect one already.
     pub(super) fn schedule_probes(&mut self, is_drained: bool, now: Now) {
         for (check, progress) in self.probes_mut() {
-            let delay = if is_drained { check.every / RECHECK_SPEEDUP } else { check.every };
+            let delay = if is_drained { check.interval / RECHECK_SPEEDUP } else { check.interval };
             progress.timer.get_or_insert_with(|| Timer::after(delay, now));
         }
     }
@@ -308,8 +313,7 @@ impl ConsulChecks {
             if check.is_ttl() {
                 return Some(timer.task(Work::Expire));
             }
-            let options = self.instance.check_options(&check.id).clone();
-            let probe = Probe::Consul(Box::new(check.clone()), Box::new(options));
+            let probe = Probe::Consul(Box::new(check.clone()));
             Some(timer.task(Work::Probe(probe, target.clone())))
         })
     }
@@ -345,7 +349,12 @@ impl ConsulChecks {
                 } else {
                     format!("the check cannot run: {}", error.describe())
                 };
-                visible.record_check_result(&check.id, Status::Critical, &output, check.heard.unwrap_or(0));
+                visible.record_check_result(
+                    &check.id,
+                    Status::Critical,
+                    &output,
+                    check.last_heartbeat_at.unwrap_or(0),
+                );
             }
         }
         visible
@@ -365,7 +374,7 @@ impl ConsulChecks {
         let Some(worst) = visible.checks().iter().max_by_key(|check| check.status) else {
             return HealthCheckResultBody::with_state(STATE_NO_CHECK);
         };
-        let last_result_ms = self.instance.find_check(&worst.id).and_then(|check| check.heard);
+        let last_result_ms = self.instance.find_check(&worst.id).and_then(|check| check.last_heartbeat_at);
         let is_unconfirmed = self.doubt_of(worst).is_some()
             || worst.status < Status::Critical && self.runs().any(|runs| runs.awaits_result);
         HealthCheckResultBody {
@@ -373,7 +382,7 @@ impl ConsulChecks {
             passed: (!is_unconfirmed).then_some(worst.status < Status::Critical),
             output: Some(worst.output.clone()).filter(|output| !output.is_empty()),
             what: Some(worst.to_string()),
-            every_ms: Some(saturating_millis(worst.every)),
+            every_ms: Some(saturating_millis(worst.interval)),
             ..HealthCheckResultBody::with_state(STATE_ANSWERED)
         }
     }

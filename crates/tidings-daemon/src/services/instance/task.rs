@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tidings_consul::{Check, CheckOptions, Status};
+use tidings_consul::{Check, Status};
 use tokio::time::Instant;
 
 use crate::services::health_check::{CheckError, CheckSchedule, PinnedHost};
@@ -57,7 +57,7 @@ pub(in crate::services) enum Work {
 #[derive(Debug)]
 pub(in crate::services) enum Probe {
     Native(CheckSchedule),
-    Consul(Box<Check>, Box<CheckOptions>),
+    Consul(Box<Check>),
 }
 
 /// Where an instance listens.

@@ -24,7 +24,7 @@ impl UnheardTtls {
             Checks::Native(check) => Vec::from_iter(check.schedule.ttl().map(|ttl| (NATIVE_CHECK_ID, ttl))),
             Checks::Consul(checks) => {
                 let ttl_checks = checks.instance().checks().iter().filter(|check| check.is_ttl());
-                ttl_checks.map(|check| (check.id.as_str(), check.every)).collect()
+                ttl_checks.map(|check| (check.id.as_str(), check.interval)).collect()
             }
         };
         Self(ttls.into_iter().map(|(id, ttl)| (id.to_owned(), Timer::after(ttl, now))).collect())

@@ -218,8 +218,7 @@ impl Change<'_> {
             let Some(holder) = holder.filter(|holder| holder.id() != instance.id()) else { continue };
             let Some(check) = holder.find_check(check_id) else { continue };
             let is_moving = !holder.is_file_check(check_id) && !instance.is_file_check(check_id);
-            let is_same_test = instance.find_check(check_id).is_some_and(|new| new.kind == check.kind)
-                && instance.check_options(check_id) == holder.check_options(check_id);
+            let is_same_test = instance.find_check(check_id).is_some_and(|new| new.kind == check.kind);
             if is_moving || is_same_test {
                 instance.inherit_check_result(check);
             }

@@ -60,8 +60,8 @@ impl LocalInstance {
             }
             CheckDefinitions::Consul(consul) => {
                 for check in running_ttls(consul) {
-                    let Some(heard_ms) = check.heard else { continue };
-                    let start_ms = record.ttl_start(heard_ms, check.every, now_ms);
+                    let Some(heard_ms) = check.last_heartbeat_at else { continue };
+                    let start_ms = record.ttl_start(heard_ms, check.interval, now_ms);
                     consul.record_check_result(&check.id, check.status, &check.output, start_ms);
                 }
             }

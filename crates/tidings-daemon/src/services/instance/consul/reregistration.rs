@@ -46,7 +46,7 @@ impl InstanceState {
                 Some(old_check) if !has_same_address && old_check.kind != defined.kind => {
                     instance.inherit_check_result(defined);
                 }
-                None if stays_passing && !defined.is_ttl() && defined.heard.is_none() => {
+                None if stays_passing && !defined.is_ttl() && defined.last_heartbeat_at.is_none() => {
                     instance.record_check_result(&defined.id, Status::Passing, REPLACED_CHECK_OUTPUT, now_ms);
                 }
                 Some(_) | None => {}
@@ -65,8 +65,8 @@ impl InstanceState {
 /// early because it was shortened.
 fn adapt_edited_ttl(instance: &mut Instance, old_check: &Check, now_ms: u64) {
     let Some(check) = instance.find_check(&old_check.id).cloned() else { return };
-    if let Some(heard_ms) = check.heard.filter(|_| check.every < old_check.every) {
-        let start_ms = ttl_start_after_edit(heard_ms, old_check.every, check.every, now_ms);
+    if let Some(heard_ms) = check.last_heartbeat_at.filter(|_| check.interval < old_check.interval) {
+        let start_ms = ttl_start_after_edit(heard_ms, old_check.interval, check.interval, now_ms);
         instance.record_check_result(&check.id, check.status, &check.output, start_ms);
     }
 }

@@ -1,6 +1,6 @@
 //! Applies `SuccessBeforePassing`, `FailuresBeforeWarning` and `FailuresBeforeCritical` to probe results.
 
-use tidings_consul::{Check, CheckOptions, Status};
+use tidings_consul::{Check, Status};
 
 /// Counts the consecutive successes and failures of one check, and decides when its status changes.
 #[derive(Debug, Clone)]
@@ -14,13 +14,13 @@ pub(super) struct StatusThresholds {
 }
 
 impl StatusThresholds {
-    pub(super) fn new(check: &Check, options: &CheckOptions) -> Self {
-        let (successes_before_passing, failures_before_critical) = check.needed;
+    pub(super) fn new(check: &Check) -> Self {
+        let Check { successes_before_passing, failures_before_critical, .. } = *check;
         // A check that passed before the agent restarted does not have to reach its threshold again.
         let has_succeeded = check.status != Status::Critical || check.awaits_recheck();
         Self {
             successes_before_passing,
-            failures_before_warning: options.failures_before_warning.unwrap_or(failures_before_critical),
+            failures_before_warning: check.failures_before_warning.unwrap_or(failures_before_critical),
             failures_before_critical,
             successes: if has_succeeded { successes_before_passing } else { 0 },
             failures: 0,
@@ -66,8 +66,7 @@ mod tests {
         let body = br#"{"Name": "a", "Check": {"TCP": ":1", "Interval": "1s", "SuccessBeforePassing": 2,
             "FailuresBeforeWarning": 2, "FailuresBeforeCritical": 3}}"#;
         let (instance, _) = Instance::from_register_body(body).expect("an instance");
-        let mut thresholds =
-            StatusThresholds::new(&instance.checks()[0], instance.check_options("service:a"));
+        let mut thresholds = StatusThresholds::new(&instance.checks()[0]);
         let steps = [
             (Critical, Some(Critical)),
             (Critical, Some(Critical)),

@@ -1,4 +1,5 @@
-//! The `tidings` binary: a gossip agent, and the commands that talk to one.
+//! The `tidings` binary: a gossip agent, and the commands that talk to one. This crate is only the program, and has
+//! no supported Rust interface.
 //!
 //! This crate parses the command line and dispatches it. The agent is implemented in `tidings-daemon`, and
 //! its client commands in `tidings-cli`. The commands that need no running agent are implemented here:

@@ -1,4 +1,5 @@
-//! An observer for the gossip protocol of Apache Cassandra 4.0 to 5.0.
+//! An observer for the gossip protocol of Apache Cassandra 4.0 to 5.0. This crate is internal to the program
+//! `tidings`, so its Rust interface may change in any release.
 //!
 //! The crate performs no I/O and reads no clock. [`Observer`] decides what to send, [`Initiate`] and
 //! [`Accept`] are the connection handshake, and [`FrameDecoder`] and [`encode_frame`] carry [`Message`]s.

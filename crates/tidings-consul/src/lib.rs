@@ -1,4 +1,5 @@
-//! The service discovery part of Consul's HTTP API, so that Consul clients work with a Tidings agent.
+//! The service discovery part of Consul's HTTP API, so that Consul clients work with a Tidings agent. This crate is
+//! internal to the program `tidings`, so its Rust interface may change in any release.
 //!
 //! This crate does no I/O and reads no clock. [`ApiRequest`] is a parsed request, and [`RequestError`] is the
 //! response to a rejected request. An [`Instance`] is a service instance that a client registered, with its

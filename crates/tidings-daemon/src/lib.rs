@@ -1,8 +1,7 @@
 //! The daemon behind `tidings agent`: configuration, health checks, the HTTP API and its web page, DNS, and
-//! the Consul API.
+//! the Consul API. This crate is internal to the program `tidings`, so its Rust interface may change in any release.
 //!
-//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a
-//! node, use the crate `tidings`.
+//! To embed a node, use the crate `tidings`.
 
 #![allow(missing_docs, reason = "only the program uses this crate")]
 

@@ -97,7 +97,7 @@ impl NodeHarness {
         harness.node.set(now, instances).expect("two instances");
         harness.node.handle_seeds(now, vec![PEER_ADDRESS]);
         harness.fire_next_timer();
-        harness.respond_as_peer(Body::Namesake(NameHolder::Nobody));
+        harness.respond_as_peer(Body::NameQueryResponse(NameHolder::Nobody));
         assert!(harness.node.has_started());
         harness.join_cluster();
         assert_eq!(harness.node.forgotten_nodes(harness.now.moment).len(), 1);
@@ -222,7 +222,7 @@ impl NodeHarness {
                 NetworkAction::Datagram { to, envelope } => {
                     let len = self.checked_encoded_len(&envelope, self.node.config().datagram);
                     *output.datagram_bytes.entry(to).or_default() += len;
-                    if matches!(envelope.message.body, Body::Syn(_) | Body::Who(_)) {
+                    if matches!(envelope.message.body, Body::Syn(_) | Body::NameQuery(_)) {
                         self.latest_exchange_ids.insert(to, envelope.message.exchange);
                     } else if to == PEER_ADDRESS && envelope.health_notice.is_some() {
                         self.peer_token = envelope.message.exchange;

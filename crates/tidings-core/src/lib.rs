@@ -151,10 +151,10 @@ pub mod membership {
 pub mod messages {
     pub use crate::wire::health_notice::HealthNotice;
     pub use crate::wire::message::{
-        Ack, Body, CheckResponse, CompactDuration, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
-        Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder, Padding, Piece,
-        ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
-        WriteQuota,
+        Ack, Body, CompactDuration, ConnectivityResponse, Cookie, DeltaBatch, DigestFingerprints,
+        DigestWindow, Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, Message, NameHolder,
+        Padding, Piece, ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat,
+        ShortHeartbeats, Syn, WriteQuota,
     };
 }
 

@@ -813,8 +813,8 @@ mod tests {
         };
 
         let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-        let sender = Sender { id: NodeId(1), head: heartbeat_state, max: Version(1) };
-        Message { sender, exchange: 7, body: Body::Who(ProcessId(7)) }
+        let sender = Sender { id: NodeId(1), heartbeat: heartbeat_state, max: Version(1) };
+        Message { sender, exchange: 7, body: Body::NameQuery(ProcessId(7)) }
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Simulation {
     /// Builds an ACK2 that carries `deltas` and comes from a sender that no node knows.
     fn ack2_from_unknown_sender(&self, deltas: &[Delta]) -> Message {
         let heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-        let sender = Sender { id: NodeId(0), head: heartbeat, max: Version(0) };
+        let sender = Sender { id: NodeId(0), heartbeat: heartbeat, max: Version(0) };
         Message {
             sender,
             exchange: 0,

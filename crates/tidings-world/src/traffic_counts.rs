@@ -105,16 +105,20 @@ impl TrafficCounts {
                 self.rumors += 1;
                 &rumor.deltas
             }
-            Body::Ask(_) => {
+            Body::RumorRequest(_) => {
                 self.asks += 1;
                 &[]
             }
-            Body::Fetch(_) | Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => &[],
+            Body::Fetch(_)
+            | Body::ConnectivityCheck(_)
+            | Body::ConnectivityResponse(_)
+            | Body::Watch
+            | Body::Unwatch => &[],
             Body::FetchPieces(_) | Body::Piece(_) => {
                 self.pieces += 1;
                 &[]
             }
-            Body::Who(_) | Body::Namesake(_) => {
+            Body::NameQuery(_) | Body::NameQueryResponse(_) => {
                 self.whos += 1;
                 &[]
             }
@@ -126,7 +130,7 @@ impl TrafficCounts {
                 self.refusals += 1;
                 &[]
             }
-            Body::Help(_) | Body::Report(_) => {
+            Body::IndirectProbe(_) | Body::ProbeReport(_) => {
                 self.help += 1;
                 &[]
             }
@@ -203,19 +207,19 @@ pub(crate) fn message_type_name(message: &Message) -> &'static str {
         Body::Ack2(_) => "ACK2",
         Body::Push(_) => "PUSH",
         Body::Rumor(_) => "rumor",
-        Body::Ask(_) => "ask",
+        Body::RumorRequest(_) => "ask",
         Body::Fetch(_) => "FETCH",
         Body::FetchPieces(_) => "FETCH_PIECES",
         Body::Piece(_) => "PIECE",
-        Body::Who(_) => "WHO",
-        Body::Namesake(_) => "namesake",
+        Body::NameQuery(_) => "WHO",
+        Body::NameQueryResponse(_) => "namesake",
         Body::Refusal(_) => "refusal",
-        Body::Help(_) => "help",
-        Body::Report(_) => "report",
+        Body::IndirectProbe(_) => "help",
+        Body::ProbeReport(_) => "report",
         Body::Reply(_) => "reply",
         Body::Receipt(_) => "receipt",
-        Body::Check(_) => "check",
-        Body::Seen(_) => "seen",
+        Body::ConnectivityCheck(_) => "check",
+        Body::ConnectivityResponse(_) => "seen",
         Body::Watch => "watch",
         Body::Unwatch => "unwatch",
     }

@@ -14,7 +14,7 @@ impl Gossiper {
         transfer: Option<&TransferSection>,
     ) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
-        if !matches!(body, Body::Rumor(_) | Body::Ask(_) | Body::Ack2(_))
+        if !matches!(body, Body::Rumor(_) | Body::RumorRequest(_) | Body::Ack2(_))
             || !self.routes().is_live_at(sender.id, from)
         {
             return;

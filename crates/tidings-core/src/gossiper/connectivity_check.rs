@@ -5,7 +5,7 @@
 
 use super::Gossiper;
 use crate::state::outbox;
-use crate::wire::message::{Body, CheckResponse, Padding};
+use crate::wire::message::{Body, ConnectivityResponse, Padding};
 use crate::wire::padding_to;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
@@ -24,7 +24,8 @@ impl Gossiper {
         if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
-        let response_with_padding = |padding| Body::Seen(CheckResponse { clock: now.wall, from, padding });
+        let response_with_padding =
+            |padding| Body::ConnectivityResponse(ConnectivityResponse { clock: now.wall, from, padding });
         let unpadded = outbox::build_message(&self.cluster, exchange_id, response_with_padding(Padding(0)));
         let padding =
             padding_to(len.min(self.config.datagram), &unpadded).ok_or(RejectedMessageError::Unproved)?;

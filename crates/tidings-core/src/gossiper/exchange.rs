@@ -40,13 +40,13 @@ impl Gossiper {
         transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         // Name checks and diagnostic checks are handled even before this node has started.
-        if let Body::Who(process_id) = body {
+        if let Body::NameQuery(process_id) = body {
             return self.name_checker().receive_name_query(received, process_id);
         }
-        if let Body::Namesake(name_holder) = body {
+        if let Body::NameQueryResponse(name_holder) = body {
             return self.name_checker().receive_name_reply(received, name_holder);
         }
-        if let Body::Check(_) = body {
+        if let Body::ConnectivityCheck(_) = body {
             return self.receive_connectivity_check(received);
         }
         if !self.is_active() {
@@ -76,7 +76,7 @@ impl Gossiper {
         if cost > 0 && !self.address_validator.try_charge_rate_limit(from, cost, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
-        if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
+        if !counter_plausibility::are_counters_plausible(now.wall, sender.heartbeat, sender.max) {
             self.refuse_implausible_generation(received, &body);
             // Nodes that shared a wrong clock refuse each other. The clock reading is valid all the same.
             if let Body::Refusal(refusal) = body {
@@ -94,10 +94,10 @@ impl Gossiper {
             Body::Ack2(batch) => self.receive_ack2(received, &batch),
             Body::Push(push) => self.receive_push(received, &push),
             Body::Rumor(rumor) => self.receive_rumor(received, &rumor),
-            Body::Ask(digest_entries) => self.receive_rumor_pull(received, &digest_entries),
+            Body::RumorRequest(digest_entries) => self.receive_rumor_pull(received, &digest_entries),
             Body::Refusal(refusal) => self.receive_generation_refusal(received, refusal)?,
-            Body::Help(evidence) => self.receive_indirect_probe_request(received, evidence),
-            Body::Report(evidence) => self.receive_probe_report(received, evidence),
+            Body::IndirectProbe(evidence) => self.receive_indirect_probe_request(received, evidence),
+            Body::ProbeReport(evidence) => self.receive_probe_report(received, evidence),
             Body::FetchPieces(fetch) => {
                 self.fetch_server().receive_fetch_pieces(
                     received,
@@ -107,10 +107,16 @@ impl Gossiper {
             }
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,
-            Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => {
+            Body::Fetch(_)
+            | Body::Watch
+            | Body::Unwatch
+            | Body::NameQuery(_)
+            | Body::NameQueryResponse(_) => {
                 return Err(RejectedMessageError::Unsolicited);
             }
-            Body::Check(_) | Body::Seen(_) => return Err(RejectedMessageError::Unsolicited),
+            Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) => {
+                return Err(RejectedMessageError::Unsolicited);
+            }
         }
         match transfer {
             Some(&TransferSection::Progress(progress)) => {
@@ -133,7 +139,7 @@ impl Gossiper {
     fn refuse_implausible_generation(&mut self, received: &DatagramMetadata, body: &Body) -> bool {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         let should_refuse = matches!(body, Body::Syn(_))
-            && sender.head.generation > counter_plausibility::max_plausible_generation(now.wall);
+            && sender.heartbeat.generation > counter_plausibility::max_plausible_generation(now.wall);
         if should_refuse {
             let other_addresses = self.partner_chooser().sample_live_addresses(3);
             self.send_datagram(
@@ -171,7 +177,7 @@ impl Gossiper {
 
     fn piggyback_for_ack(&mut self, now: Time, sender: Sender, syn: &Syn) -> digest::LivenessPiggyback {
         // A peer that relays heartbeats expects heartbeats in return.
-        let mut piggyback = if syn.summary == self.cluster.summary() && syn.heads.is_empty() {
+        let mut piggyback = if syn.summary == self.cluster.summary() && syn.heartbeats.is_empty() {
             self.piggyback_for_in_sync_peer(now, sender)
         } else {
             self.liveness_piggyback(now, Some(sender))
@@ -188,11 +194,15 @@ impl Gossiper {
             self.address_validator.validate_with_cookie(from, cookie, now.moment);
         }
         self.on_direct_contact(now, sender);
-        self.merge_heartbeats(now, &syn.heads);
+        self.merge_heartbeats(now, &syn.heartbeats);
         self.merge_failure_evidence(now, sender.id, &syn.evidence);
-        self.check_own_digest_entry(now, &syn.lines);
-        let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.lines);
-        self.lag_tracker().record_newer_peer_versions(now, sender.id, window_entries.chain(&syn.lines));
+        self.check_own_digest_entry(now, &syn.digest_entries);
+        let window_entries = syn.window.iter().flat_map(|window_entries| &window_entries.digest_entries);
+        self.lag_tracker().record_newer_peer_versions(
+            now,
+            sender.id,
+            window_entries.chain(&syn.digest_entries),
+        );
         self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
         if !syn.sketch.is_empty() {
@@ -202,7 +212,7 @@ impl Gossiper {
         let is_validated = self.address_validator.is_validated(from, now.moment);
         let is_trusted_peer = is_validated && self.routes().is_live_at(sender.id, from);
         if is_trusted_peer {
-            piggyback.write_quota = self.local.flow_control.exchange_quotas(syn.share, now.moment);
+            piggyback.write_quota = self.local.flow_control.exchange_quotas(syn.write_quota, now.moment);
         }
         let sender_entry = sender_digest_entry(sender);
         let datagram_size = self.routes().max_datagram_bytes(Some(sender.id));
@@ -242,9 +252,9 @@ impl Gossiper {
             limits,
         );
         if self.transfers.streams.uploads.has_waiting_peers() {
-            self.fetch_server().refer_backlogs_to_fetches(&mut ack.deltas, &mut ack.large);
+            self.fetch_server().refer_backlogs_to_fetches(&mut ack.deltas, &mut ack.oversized);
         }
-        if (is_truncated || !ack.large.is_empty()) && max_bytes < datagram_size {
+        if (is_truncated || !ack.oversized.is_empty()) && max_bytes < datagram_size {
             ack.cookie = Some(self.address_validator.cookie(from, now.moment));
         }
         // The space reserved for the message header is an upper bound, which leaves enough for the next
@@ -262,7 +272,8 @@ impl Gossiper {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
         }
         self.outbox.send_with_notice(&self.cluster, from, exchange_id, Body::Ack(ack), health_notice);
-        let is_new_incarnation = || self.cluster.digest_entry(sender.id).generation < sender.head.generation;
+        let is_new_incarnation =
+            || self.cluster.digest_entry(sender.id).generation < sender.heartbeat.generation;
         let should_pull = syn.is_pull && (is_new_incarnation() || self.config.mode == Mode::Push);
         if is_responder_behind && (should_pull || is_alone) {
             self.send_repair_syn(now, from, sender.id, datagram_size.min(reply_allowance / 3));
@@ -298,10 +309,10 @@ impl Gossiper {
     fn receive_push(&mut self, received: &DatagramMetadata, push: &Push) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         self.on_direct_contact(now, sender);
-        self.merge_heartbeats(now, &push.heads);
+        self.merge_heartbeats(now, &push.heartbeats);
         self.merge_failure_evidence(now, sender.id, &push.evidence);
-        self.check_own_digest_entry(now, &push.lines);
-        self.check_own_digest_entry(now, &push.large);
+        self.check_own_digest_entry(now, &push.digest_entries);
+        self.check_own_digest_entry(now, &push.oversized);
         self.raise_expected_cluster_size(now, &push.deltas, &[], !self.exchanges.has_caught_up);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &push.deltas);
@@ -319,10 +330,14 @@ impl Gossiper {
             self.rounds.budget.repair_pulls -= 1;
             self.send_push(now, from, Some(sender), reply_allowance);
         }
-        let listed_entries =
-            push.window.iter().flat_map(|window| &window.lines).chain(&push.lines).chain([&sender_entry]);
+        let listed_entries = push
+            .window
+            .iter()
+            .flat_map(|window| &window.digest_entries)
+            .chain(&push.digest_entries)
+            .chain([&sender_entry]);
         let is_large = |digest_entry: &DigestEntry| {
-            push.large.iter().any(|large_entry| large_entry.id == digest_entry.id)
+            push.oversized.iter().any(|large_entry| large_entry.id == digest_entry.id)
         };
         let is_missing = |digest_entry: &&DigestEntry| {
             let is_skipped = digest_entry.id == self.cluster.local_id()
@@ -351,7 +366,7 @@ impl Gossiper {
             self.rounds.last_caught_up_at = now.moment;
         }
         if is_validated {
-            self.fetch_planner().request_fetches(now, from, sender.id, &push.large, Bulk::Oversized);
+            self.fetch_planner().request_fetches(now, from, sender.id, &push.oversized, Bulk::Oversized);
         }
     }
 
@@ -367,8 +382,8 @@ impl Gossiper {
             "a response that matches no pending request"
         );
         let exchange = pending_exchange.ok_or(RejectedMessageError::Unsolicited)?;
-        self.confirm_long_absences(sender.id, &ack.lines);
-        ack.lines.extend(digest::resolve_missing_fingerprints(&self.cluster, exchange.summary, ack));
+        self.confirm_long_absences(sender.id, &ack.digest_entries);
+        ack.digest_entries.extend(digest::resolve_missing_fingerprints(&self.cluster, exchange.summary, ack));
         // Knowing the exchange id proves that the peer received the SYN at that address, even if it responds
         // from another one.
         self.address_validator.mark_validated(exchange.peer_address, now.moment);
@@ -380,15 +395,21 @@ impl Gossiper {
         if ack.accepts_watch {
             self.on_watch_offered(sender);
         }
-        self.merge_heartbeats(now, &ack.heads);
-        if let Some(short_heartbeats) = ack.beats.as_ref().filter(|_| ack.summary == self.cluster.summary()) {
+        self.merge_heartbeats(now, &ack.heartbeats);
+        if let Some(short_heartbeats) =
+            ack.short_heartbeats.as_ref().filter(|_| ack.summary == self.cluster.summary())
+        {
             self.merge_short_heartbeats(now, short_heartbeats);
         }
         self.merge_failure_evidence(now, sender.id, &ack.evidence);
-        self.check_own_digest_entry(now, &ack.lines);
-        self.check_own_digest_entry(now, &ack.large);
-        self.lag_tracker().record_newer_peer_versions(now, sender.id, ack.lines.iter().chain(&ack.large));
-        self.local.flow_control.on_quota_reply(ack.share, now.moment);
+        self.check_own_digest_entry(now, &ack.digest_entries);
+        self.check_own_digest_entry(now, &ack.oversized);
+        self.lag_tracker().record_newer_peer_versions(
+            now,
+            sender.id,
+            ack.digest_entries.iter().chain(&ack.oversized),
+        );
+        self.local.flow_control.on_quota_reply(ack.write_quota, now.moment);
         let unlisted_entries = self.reconcile_summaries(&exchange, &sender_digest_entry(sender), ack);
         self.exchanges.has_caught_up |= !self.exchanges.needs_deep_digest;
         let needs_everything = self.join_tracker().on_ack(now, sender, &exchange, ack);
@@ -400,14 +421,14 @@ impl Gossiper {
             // The deltas may also show that the sender is behind: on later writes, or on a node that has been
             // forgotten.
             let delta_entries: Vec<_> = ack.deltas.iter().map(Delta::digest_entry).collect();
-            let digest_entries = [ack.lines.as_slice(), &unlisted_entries, &delta_entries].concat();
+            let digest_entries = [ack.digest_entries.as_slice(), &unlisted_entries, &delta_entries].concat();
             self.send_ack2(received, &digest_entries);
         }
-        self.raise_expected_cluster_size(now, &ack.deltas, &ack.lines, ack.has_much);
+        self.raise_expected_cluster_size(now, &ack.deltas, &ack.digest_entries, ack.is_far_behind);
         let MergeSummary { has_version_gap: has_gap, .. } =
             self.apply_deltas(now, sender.id, ArrivalPath::Round, &ack.deltas);
         self.lag_tracker().on_reported_missing_versions(now, &ack.outdated);
-        for digest_entry in ack.lines.iter().chain([&sender_digest_entry(sender)]) {
+        for digest_entry in ack.digest_entries.iter().chain([&sender_digest_entry(sender)]) {
             self.exchanges.schedule_pull_if_behind(&mut self.cluster, digest_entry);
         }
         self.leave_handler().check_leave_confirmation(&sender_digest_entry(sender), &exchange, ack);
@@ -417,17 +438,17 @@ impl Gossiper {
         if ack.cookie.is_none() {
             self.fetch_planner().fetch_declined_deltas(now, from, sender.id, &ack.deltas);
         }
-        if ack.has_much || needs_everything {
+        if ack.is_far_behind || needs_everything {
             self.fetch_planner().request_full_fetch(now, from, sender);
         }
         // The last of several datagrams may overtake the others. In push mode and pull mode, many rounds may
         // pass before this node asks the same peer again.
         let is_still_missing =
             |digest_entry: &DigestEntry| self.cluster.compare_digest_entry(digest_entry) == Ordering::Less;
-        let is_behind = has_gap || ack.lines.iter().any(is_still_missing);
-        if !is_behind && !self.exchanges.needs_deep_digest && !ack.has_much {
+        let is_behind = has_gap || ack.digest_entries.iter().any(is_still_missing);
+        if !is_behind && !self.exchanges.needs_deep_digest && !ack.is_far_behind {
             self.rounds.last_caught_up_at = now.moment;
-            if ack.large.is_empty() && !needs_everything {
+            if ack.oversized.is_empty() && !needs_everything {
                 self.lifecycle.join_progress.is_unsynced_founder &=
                     ack.deltas.iter().any(|delta| delta.through < delta.max);
                 self.fetch_planner().on_caught_up_with(sender.id);
@@ -485,22 +506,22 @@ impl Gossiper {
         let is_rumor = is_offered || exchange_id == 0;
         let arrival_path = if is_rumor { ArrivalPath::Rumor } else { ArrivalPath::Round };
         self.apply_deltas(now, sender.id, arrival_path, &batch.deltas);
-        for digest_entry in &batch.large {
+        for digest_entry in &batch.oversized {
             self.transfers.needs.stop_awaiting_update(digest_entry.id);
         }
         let backlogs = self.fetch_planner().remaining_topic_backlogs(received, &batch.deltas);
         if self.address_validator.is_validated(from, now.moment) {
-            let has_much = batch.has_much
+            let has_much = batch.is_far_behind
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
             self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
-            self.fetch_planner().request_fetches(now, from, sender.id, &batch.large, Bulk::Oversized);
+            self.fetch_planner().request_fetches(now, from, sender.id, &batch.oversized, Bulk::Oversized);
             self.fetch_planner().fetch_declined_deltas(now, from, sender.id, &batch.deltas);
             if has_much {
                 self.fetch_planner().request_full_fetch(now, from, sender);
             }
         } else if self.rounds.budget.repair_pulls > 0
-            && backlogs.iter().chain(&batch.large).any(|entry| {
+            && backlogs.iter().chain(&batch.oversized).any(|entry| {
                 self.fetch_planner().should_fetch(now, entry)
                     && !self.transfers.scheduler.is_fetching(Subject::Owner(entry.id))
             })
@@ -614,11 +635,11 @@ impl Gossiper {
 /// attacker could use up a node's budget by spoofing its address.
 fn rate_limit_cost(body: &Body) -> u32 {
     match body {
-        Body::Syn(_) | Body::Push(_) | Body::Help(_) => 4,
-        Body::FetchPieces(_) | Body::Rumor(_) | Body::Ask(_) => 1,
-        Body::Ack(_) | Body::Ack2(_) | Body::Refusal(_) | Body::Report(_) | Body::Piece(_) => 0,
+        Body::Syn(_) | Body::Push(_) | Body::IndirectProbe(_) => 4,
+        Body::FetchPieces(_) | Body::Rumor(_) | Body::RumorRequest(_) => 1,
+        Body::Ack(_) | Body::Ack2(_) | Body::Refusal(_) | Body::ProbeReport(_) | Body::Piece(_) => 0,
         Body::Reply(_) | Body::Receipt(_) => 0,
-        Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::Who(_) | Body::Namesake(_) => 4,
-        Body::Check(_) | Body::Seen(_) => 4,
+        Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::NameQuery(_) | Body::NameQueryResponse(_) => 4,
+        Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) => 4,
     }
 }

@@ -147,7 +147,7 @@ impl Gossiper {
         self.address_tracker().on_address_answered(id, exchange.peer_address);
         self.paths.rtt_estimator.congestion.on_exchange_answered(exchange.sent_at);
         self.paths.rtt_estimator.record_sample(id, now.moment.since(exchange.sent_at), self.config.interval);
-        if !self.detection_rules(now.moment).awaits_state_to_recover(id, sender.head.generation) {
+        if !self.detection_rules(now.moment).awaits_state_to_recover(id, sender.heartbeat.generation) {
             self.detection_handler(now).on_probe_answered(id, exchange);
         }
     }
@@ -182,7 +182,7 @@ impl Gossiper {
     pub(super) fn receive_indirect_probe_request(&mut self, received: &DatagramMetadata, evidence: Evidence) {
         let &DatagramMetadata { now, sender, .. } = received;
         let reply_allowance = self.address_validator.max_reply_bytes(received);
-        let suspect_id = evidence.head.id;
+        let suspect_id = evidence.heartbeat.id;
         let first_failure_age = evidence.since;
         self.on_direct_contact(now, sender);
         if self.cluster.member_state(sender.id) != Some(MemberState::Live) {
@@ -193,9 +193,9 @@ impl Gossiper {
         if self.cluster.digest_entry(suspect_id) == unknown_suspect && self.rounds.budget.repair_pulls > 0 {
             // The verdict may wait for this node's probes, and rounds are slow to repair while most peers are dead.
             self.rounds.budget.repair_pulls -= 1;
-            self.send_datagram(received.source_address, 0, Body::Ask(vec![unknown_suspect]));
+            self.send_datagram(received.source_address, 0, Body::RumorRequest(vec![unknown_suspect]));
         }
-        self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
+        self.merge_heartbeats(now, std::slice::from_ref(&evidence.heartbeat));
         if self.detection_handler(now).try_answer_without_probing(sender.id, &evidence) {
             return;
         }
@@ -209,15 +209,15 @@ impl Gossiper {
     /// the suspect, or the node that asked for the probe and now reports that another helper got a response.
     pub(super) fn receive_probe_report(&mut self, received: &DatagramMetadata, evidence: Evidence) {
         let &DatagramMetadata { now, sender, .. } = received;
-        let suspect_id = evidence.head.id;
+        let suspect_id = evidence.heartbeat.id;
         self.on_direct_contact(now, sender);
-        self.merge_heartbeats(now, std::slice::from_ref(&evidence.head));
+        self.merge_heartbeats(now, std::slice::from_ref(&evidence.heartbeat));
         if !self.detection_handler(now).record_probe_reporter(sender.id, suspect_id) {
             self.detection_handler(now).on_absence_report(suspect_id, evidence.since);
             return;
         }
         if evidence.accusers.is_empty() {
-            self.on_alive_report(now, &evidence.head, evidence.since);
+            self.on_alive_report(now, &evidence.heartbeat, evidence.since);
         } else {
             self.merge_failure_evidence(now, sender.id, &[evidence]);
         }
@@ -238,12 +238,12 @@ impl Gossiper {
         // Refutations come first, so that a running node is never briefly marked as unreachable.
         let (reports, refutations): (Vec<_>, Vec<_>) =
             evidence.iter().partition(|evidence| !evidence.accusers.is_empty());
-        for Evidence { head: heartbeat_entry, since: contact_age, .. } in refutations {
+        for Evidence { heartbeat: heartbeat_entry, since: contact_age, .. } in refutations {
             self.merge_heartbeats(now, std::slice::from_ref(heartbeat_entry));
             self.on_alive_report(now, heartbeat_entry, *contact_age);
         }
         for report in reports {
-            self.merge_heartbeats(now, std::slice::from_ref(&report.head));
+            self.merge_heartbeats(now, std::slice::from_ref(&report.heartbeat));
             self.detection_handler(now).merge_evidence(report);
         }
     }

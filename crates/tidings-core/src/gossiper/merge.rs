@@ -38,9 +38,9 @@ impl Gossiper {
             return;
         }
         self.transfers.streams.held_deltas.on_direct_contact(sender, now.moment);
-        let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.head, now.moment);
+        let is_newer_heartbeat = self.on_heartbeat(now, sender.id, sender.heartbeat, now.moment);
         if !is_newer_heartbeat {
-            self.detection_handler(now).on_direct_contact(sender.id, sender.head);
+            self.detection_handler(now).on_direct_contact(sender.id, sender.heartbeat);
         }
     }
 
@@ -66,7 +66,7 @@ impl Gossiper {
     pub(super) fn merge_short_heartbeats(&mut self, now: Time, short_heartbeats: &ShortHeartbeats) {
         // The peer chooses `first`, so an open range could overflow on 32-bit targets.
         let node_indices = short_heartbeats.first as usize..usize::MAX;
-        for (node_index, short_heartbeat) in node_indices.zip(&short_heartbeats.beats) {
+        for (node_index, short_heartbeat) in node_indices.zip(&short_heartbeats.short_heartbeats) {
             if let Some(heartbeat_entry) =
                 self.heartbeat_relay().expand_short_heartbeat(node_index, short_heartbeat)
             {

@@ -163,9 +163,9 @@ impl Gossiper {
             && let Some(certificate) = self.retention_rules().new_death_certificate(sender.id, now.moment)
         {
             // The certificate must not cover the sender's current generation.
-            let generation = Generation(sender.head.generation.0.saturating_sub(1).max(1));
+            let generation = Generation(sender.heartbeat.generation.0.saturating_sub(1).max(1));
             let head = HeartbeatState { generation, heartbeat: Heartbeat(0) };
-            self.forget_node(now, sender.id, DeathCertificate { head, ..certificate });
+            self.forget_node(now, sender.id, DeathCertificate { heartbeat: head, ..certificate });
         }
     }
 
@@ -177,7 +177,7 @@ impl Gossiper {
         let (id, DeltaSpan::Forgotten(relative_certificate)) = (delta.owner, &delta.span) else { return };
         let certificate = relative_certificate.to_local_time(now.moment);
         let Some(endpoint) = self.cluster.endpoint(id) else { return };
-        if certificate.head.generation > endpoint.generation() {
+        if certificate.heartbeat.generation > endpoint.generation() {
             self.send_death_certificate_to_its_node(id, &certificate);
             // Otherwise this node has missed a whole incarnation, and no peer is left to report the failure.
             if self.detection_rules(now.moment).is_unsuspected(id) {
@@ -204,7 +204,7 @@ impl Gossiper {
                 now,
                 from,
                 &[Evidence {
-                    head: heartbeat_entry,
+                    heartbeat: heartbeat_entry,
                     since: first_failure_age,
                     until: certificate_age,
                     accusers: vec![(from, MAX_REPORTED_FAILURES)],
@@ -222,8 +222,9 @@ impl Gossiper {
         }
         let Some(address) = self.routes().address_to_try(id) else { return };
         self.rounds.budget.repair_pulls -= 1;
-        let digest_entries = vec![DigestEntry::for_certificate(id, certificate.head)];
-        let push = Push { summary: self.cluster.summary(), lines: digest_entries, ..Push::default() };
+        let digest_entries = vec![DigestEntry::for_certificate(id, certificate.heartbeat)];
+        let push =
+            Push { summary: self.cluster.summary(), digest_entries: digest_entries, ..Push::default() };
         self.send_datagram(address, 0, Body::Push(push));
     }
 
@@ -254,8 +255,8 @@ impl DeathCertificate {
     pub(super) fn to_forgotten_node(&self, now: Moment) -> ForgottenNode {
         ForgottenNode {
             name: self.name.clone(),
-            generation: self.head.generation,
-            heartbeat: Some(self.head.heartbeat)
+            generation: self.heartbeat.generation,
+            heartbeat: Some(self.heartbeat.heartbeat)
                 .filter(|heartbeat| *heartbeat != DigestEntry::DEPARTED_HEARTBEAT),
             forgotten_for: now.since(self.entered),
             remembered_for: self.until.since(now),

@@ -100,7 +100,7 @@ mod tests {
     fn receive_from_bob(ann: &mut Gossiper, bob: NodeId, generation: u64, last_octet: u8) {
         let heartbeat_state = HeartbeatState { generation: Generation(generation), heartbeat: Heartbeat(2) };
         ann.address_tracker().record_source_address(
-            Sender { id: bob, head: heartbeat_state, max: Version(0) },
+            Sender { id: bob, heartbeat: heartbeat_state, max: Version(0) },
             test_address(last_octet),
         );
     }

@@ -224,7 +224,7 @@ impl Gossiper {
             self.paths.rtt_estimator.congestion.on_exchange_started(now.moment);
         }
         let summary = syn.summary;
-        let last_listed_owner = syn.lines.last().map(|digest_entry| digest_entry.id);
+        let last_listed_owner = syn.digest_entries.last().map(|digest_entry| digest_entry.id);
         let own_max_version = self.cluster.own_endpoint().max_version();
         let includes_departures = self.leave_handler().lists_recent_departures(&syn);
         let exchange = PendingExchange {
@@ -249,7 +249,7 @@ impl Gossiper {
     /// Returns the heartbeats and the reports of failed probes to piggyback on a message. `requester` is the
     /// node being responded to, if any.
     pub(super) fn liveness_piggyback(&mut self, now: Time, requester: Option<Sender>) -> LivenessPiggyback {
-        let count = self.config.heads;
+        let count = self.config.heartbeats;
         LivenessPiggyback {
             heartbeats: self.heartbeat_relay().next_heartbeats(now.moment, requester, count),
             ..self.evidence_piggyback(now)
@@ -272,7 +272,7 @@ impl Gossiper {
             return self.liveness_piggyback(now, Some(requester));
         }
         let heartbeats = self.heartbeat_relay().next_heartbeats(now.moment, Some(requester), 0);
-        let count = self.config.heads;
+        let count = self.config.heartbeats;
         LivenessPiggyback {
             heartbeats,
             short_heartbeats: self.heartbeat_relay().next_short_heartbeats(now.moment, count),

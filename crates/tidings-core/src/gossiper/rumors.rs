@@ -50,8 +50,8 @@ impl Gossiper {
         if let Some(crashed) = rumor.crashed {
             self.receive_crash_report(received, crashed);
         }
-        self.check_own_digest_entry(now, &rumor.lines);
-        if let Some(version) = self.rumor_handler().record_push_receipt(sender.id, &rumor.lines) {
+        self.check_own_digest_entry(now, &rumor.digest_entries);
+        if let Some(version) = self.rumor_handler().record_push_receipt(sender.id, &rumor.digest_entries) {
             self.rumors.direct_pushes.uplink.on_receipt(version, now.moment);
         }
         let digest_entry_of =
@@ -61,9 +61,10 @@ impl Gossiper {
         let mut already_known: Vec<DigestEntry> = delivered.iter().filter(is_known).copied().collect();
         self.raise_expected_cluster_size(now, &rumor.deltas, &[], !self.exchanges.has_caught_up);
         self.apply_deltas(now, sender.id, ArrivalPath::Rumor, &rumor.deltas);
-        let sender_entry = DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max };
+        let sender_entry =
+            DigestEntry { id: sender.id, generation: sender.heartbeat.generation, max: sender.max };
         let mut offered: Vec<DigestEntry> =
-            rumor.lines.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
+            rumor.digest_entries.iter().chain(&delivered).chain([&sender_entry]).copied().collect();
         // A request for a receipt may have overtaken the last write, of which an ASK would fetch a second copy.
         if direct_push::is_receipt_request(rumor) {
             offered = vec![DigestEntry { max: Version(sender.max.0.saturating_sub(1)), ..sender_entry }];
@@ -74,7 +75,7 @@ impl Gossiper {
         self.rumor_handler().record_peer_versions(
             sender.id,
             &offered,
-            if is_feedback { &rumor.lines } else { &[] },
+            if is_feedback { &rumor.digest_entries } else { &[] },
         );
         let is_known_address =
             self.cluster.endpoint(sender.id).is_some_and(|endpoint| endpoint.address() == from);
@@ -100,7 +101,7 @@ impl Gossiper {
                 .try_spend(now.moment, size::MESSAGE_OVERHEAD + digest_bytes);
         if can_send_feedback {
             self.rumors.peer_budget(from, now.moment).spend(now.moment, 0);
-            let rumor = Rumor { lines: already_known, ..Rumor::default() };
+            let rumor = Rumor { digest_entries: already_known, ..Rumor::default() };
             self.send_datagram(from, 0, Body::Rumor(rumor));
         }
     }
@@ -122,12 +123,12 @@ impl Gossiper {
         if !self.rumors.is_peer_fetching(sender.id, now.moment)
             || self.transfers.streams.uploads.knows(sender.id)
         {
-            self.fetch_server().refer_backlogs_to_fetches(&mut batch.deltas, &mut batch.large);
+            self.fetch_server().refer_backlogs_to_fetches(&mut batch.deltas, &mut batch.oversized);
         }
         if batch == DeltaBatch::default() {
             return;
         }
-        if !batch.large.is_empty() {
+        if !batch.oversized.is_empty() {
             self.rumors.record_fetching_peer(sender.id, now.moment);
         }
         let delta_bytes: usize = batch.deltas.iter().map(size::delta_len).sum();

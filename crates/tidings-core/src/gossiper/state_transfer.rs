@@ -85,7 +85,7 @@ impl Gossiper {
             Some(RejectedMessageError::Absent)
         } else if sender.id == self.cluster.local_id() {
             Some(RejectedMessageError::OwnName)
-        } else if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
+        } else if !counter_plausibility::are_counters_plausible(now.wall, sender.heartbeat, sender.max) {
             Some(RejectedMessageError::Unbelievable)
         } else {
             None

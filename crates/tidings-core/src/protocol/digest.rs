@@ -123,14 +123,14 @@ pub(crate) fn build_syn(
     Syn {
         is_pull,
         summary: cluster.summary(),
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
-        marks: fingerprints,
+        digest_entries: digest_entries,
+        fingerprints: fingerprints,
         sketch,
         window,
         cookie,
-        share: write_quota,
+        write_quota: write_quota,
         unreachable: unreachable_sums,
         rejected: Vec::new(),
     }
@@ -196,12 +196,12 @@ pub(crate) fn build_push(
     append_entries_that_fit(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
     Push {
         summary: cluster.summary(),
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
+        digest_entries: digest_entries,
         window,
         deltas,
-        large: oversized_owners,
+        oversized: oversized_owners,
     }
 }
 
@@ -218,13 +218,13 @@ pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize
                 return Some(DigestWindow {
                     first: first_id,
                     last: NodeId(digest_entry.id.0 - 1),
-                    lines: digest_entries,
+                    digest_entries: digest_entries,
                 });
             }
         }
         digest_entries.push(digest_entry);
     }
-    Some(DigestWindow { first: first_id, last: NodeId(u64::MAX), lines: digest_entries })
+    Some(DigestWindow { first: first_id, last: NodeId(u64::MAX), digest_entries: digest_entries })
 }
 
 /// The size limits for the response to a SYN.
@@ -342,14 +342,14 @@ pub(crate) fn build_ack(
     let is_initiator_lagging =
         remainder.is_receiver_lagging(|id| peer_digest.contains_key(&id), datagram_size);
     let ack = Ack {
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
+        digest_entries: digest_entries,
         missing: missing_fingerprints,
         deltas,
-        large: oversized_owners,
-        has_much: is_sampled || remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size,
-        share: write_quota,
+        oversized: oversized_owners,
+        is_far_behind: is_sampled || remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size,
+        write_quota: write_quota,
         ..empty_ack(summary)
     };
     SynResponse {
@@ -365,7 +365,7 @@ pub(crate) fn build_ack(
 pub(crate) fn max_short_heartbeats(piggyback: &LivenessPiggyback, max_ack_bytes: usize) -> usize {
     let mut remaining_bytes = max_ack_bytes.saturating_sub(size::MESSAGE_OVERHEAD);
     trim_piggyback(piggyback.clone(), &mut remaining_bytes);
-    let empty_len = size::short_heartbeats_len(&ShortHeartbeats { first: 0, beats: Vec::new() });
+    let empty_len = size::short_heartbeats_len(&ShortHeartbeats { first: 0, short_heartbeats: Vec::new() });
     remaining_bytes.saturating_sub(empty_len) / size::SHORT_HEARTBEAT_LEN
 }
 
@@ -381,10 +381,10 @@ fn build_ack_for_equal_summaries(
         trim_piggyback(piggyback, &mut remaining_bytes);
     let short_heartbeats = short_heartbeats.filter(|run| size::short_heartbeats_len(run) <= remaining_bytes);
     let ack = Ack {
-        heads: heartbeats,
-        beats: short_heartbeats,
+        heartbeats: heartbeats,
+        short_heartbeats: short_heartbeats,
         evidence,
-        share: write_quota,
+        write_quota: write_quota,
         ..empty_ack(summary)
     };
     SynResponse {
@@ -399,16 +399,16 @@ fn build_ack_for_equal_summaries(
 pub(crate) fn empty_ack(summary: Summary) -> Ack {
     Ack {
         summary,
-        heads: Vec::new(),
-        beats: None,
+        heartbeats: Vec::new(),
+        short_heartbeats: None,
         evidence: Vec::new(),
-        lines: Vec::new(),
+        digest_entries: Vec::new(),
         missing: Vec::new(),
         deltas: Vec::new(),
-        large: Vec::new(),
-        has_much: false,
+        oversized: Vec::new(),
+        is_far_behind: false,
         cookie: None,
-        share: None,
+        write_quota: None,
         newcomer: None,
         outdated: Vec::new(),
         accepts_watch: false,
@@ -489,8 +489,8 @@ pub(crate) fn build_ack2s(
         batches.push(DeltaBatch::default());
     }
     if let Some(last_batch) = batches.last_mut() {
-        last_batch.has_much = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
-        append_entries_that_fit(oversized_owners, &mut last_batch.large, &mut last_batch_spare_bytes);
+        last_batch.is_far_behind = remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size;
+        append_entries_that_fit(oversized_owners, &mut last_batch.oversized, &mut last_batch_spare_bytes);
     }
     let is_peer_lagging = remainder.is_receiver_lagging(|_| true, datagram_size);
     (batches, is_peer_lagging)
@@ -527,7 +527,7 @@ pub(crate) fn build_delta_batch(
     );
     let has_delta = |digest_entry: &DigestEntry| deltas.iter().any(|delta| delta.owner == digest_entry.id);
     let unsent_entries = peer_lacks.into_iter().filter(|digest_entry| !has_delta(digest_entry)).collect();
-    (DeltaBatch { deltas, large: oversized_owners, has_much: false }, unsent_entries)
+    (DeltaBatch { deltas, oversized: oversized_owners, is_far_behind: false }, unsent_entries)
 }
 
 /// Trims `piggyback` to fit in `remaining_bytes`, and subtracts its final size from `remaining_bytes`. The
@@ -558,7 +558,7 @@ fn truncate_to_fit<T>(items: &mut Vec<T>, item_len: impl Fn(&T) -> usize, remain
 
 /// Returns the digest entry that a message header gives for the sender's own state.
 pub(crate) fn sender_digest_entry(sender: Sender) -> DigestEntry {
-    DigestEntry { id: sender.id, generation: sender.head.generation, max: sender.max }
+    DigestEntry { id: sender.id, generation: sender.heartbeat.generation, max: sender.max }
 }
 
 /// Returns whether `digest_entry` is a plausible state of another node that is newer than the replica in
@@ -703,9 +703,9 @@ mod tests {
             let response = respond();
             let visited = take_access_count();
             assert!(visited <= 400, "{visited} among {node_count}");
-            assert!(response.ack.has_much && response.is_truncated);
+            assert!(response.ack.is_far_behind && response.is_truncated);
             assert!(response.ack.deltas.len() >= 10, "the response is full");
-            assert_eq!(response.ack.lines, [DigestEntry::unknown(newcomer.local_id())]);
+            assert_eq!(response.ack.digest_entries, [DigestEntry::unknown(newcomer.local_id())]);
             assert_ne!(response.ack.deltas, respond().ack.deltas, "new nodes must learn of different peers");
         }
     }

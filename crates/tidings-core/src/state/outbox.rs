@@ -113,7 +113,7 @@ pub(crate) fn build_message(cluster: &Cluster, exchange_id: u32, body: Body) -> 
     let own_endpoint = cluster.own_endpoint();
     let sender = Sender {
         id: cluster.local_id(),
-        head: own_endpoint.heartbeat_state(),
+        heartbeat: own_endpoint.heartbeat_state(),
         max: own_endpoint.max_version(),
     };
     Message { sender, exchange: exchange_id, body }

@@ -68,10 +68,10 @@ pub struct Config {
     /// The number of other nodes' heartbeats that each SYN and ACK relays.
     ///
     /// If two peers have the same state and consider all nodes live, only the ACK relays heartbeats, at three
-    /// bytes each. In a cluster of N nodes, a given node's heartbeat is relayed once every N / (`heads` x
+    /// bytes each. In a cluster of N nodes, a given node's heartbeat is relayed once every N / (`heartbeats` x
     /// `fanout`) intervals. In a large cluster, a higher value therefore detects a silent node sooner in
     /// cases where no probe detects it.
-    pub heads: usize,
+    pub heartbeats: usize,
     /// The suspicion level (phi, as in the phi accrual failure detector) at which a node is marked as
     /// unreachable. At the default of 8, the estimated probability that a running node looks this suspicious
     /// is one in a hundred million.
@@ -302,7 +302,7 @@ impl Config {
             topic_datagrams: 2_048,
             topic_rate: 2 << 20,
             datagram: 1_200,
-            heads: 8,
+            heartbeats: 8,
             threshold: 8.0,
             patience: DEFAULT_PATIENCE,
             crash_watch: false,
@@ -403,7 +403,11 @@ impl Config {
         }
         check_in_range("the gossip fanout", &self.fanout, &Self::FANOUT_RANGE)?;
         check_in_range("the datagram size", &self.datagram, &Self::DATAGRAM_SIZE_RANGE)?;
-        check_in_range("the number of heartbeats relayed per message (`heads`)", &self.heads, &(1..=16))?;
+        check_in_range(
+            "the number of heartbeats relayed per message (`heartbeats`)",
+            &self.heartbeats,
+            &(1..=16),
+        )?;
         check_in_range("the maximum size of a value in bytes", &self.max_value, &(1..=Value::MAX_LEN))?;
         check_in_range("the maximum number of keys per node", &self.max_keys, &Self::MAX_KEYS_RANGE)?;
         check_in_range(

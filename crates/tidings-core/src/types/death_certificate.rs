@@ -27,7 +27,7 @@ pub struct DeathCertificate {
     /// The name of the forgotten node.
     pub name: NodeName,
     /// The forgotten node's newest heartbeat, as known to the node that issued the death certificate.
-    pub head: HeartbeatState,
+    pub heartbeat: HeartbeatState,
     /// When the certificate was issued. On the wire, this is an age in milliseconds.
     pub entered: Moment,
     /// When the certificate expires. On the wire, this is the remaining lifetime in milliseconds.
@@ -41,14 +41,14 @@ impl DeathCertificate {
     /// Returns whether this death certificate covers `heartbeat`, which the node produced at `authored_at`. A
     /// covered heartbeat is too old to show that the node has come back.
     pub(crate) fn covers_heartbeat(&self, heartbeat: HeartbeatState, authored_at: Moment) -> bool {
-        let is_same_or_older_incarnation = heartbeat.generation <= self.head.generation;
-        heartbeat <= self.head || is_same_or_older_incarnation && authored_at <= self.entered
+        let is_same_or_older_incarnation = heartbeat.generation <= self.heartbeat.generation;
+        heartbeat <= self.heartbeat || is_same_or_older_incarnation && authored_at <= self.entered
     }
 
     /// Returns whether the certificate records that the node left voluntarily in the incarnation
     /// `generation`.
     pub(crate) fn is_departure_in_generation(&self, generation: Generation) -> bool {
-        self.head == HeartbeatState { generation, heartbeat: DigestEntry::DEPARTED_HEARTBEAT }
+        self.heartbeat == HeartbeatState { generation, heartbeat: DigestEntry::DEPARTED_HEARTBEAT }
     }
 
     /// Merges two death certificates of the same node. The result covers (treats as outdated) every heartbeat
@@ -58,14 +58,14 @@ impl DeathCertificate {
     /// if the heartbeats are equal. Merging is commutative, associative and idempotent.
     #[must_use]
     pub fn merged(&self, other: &Self) -> Self {
-        let until = match self.head.cmp(&other.head) {
+        let until = match self.heartbeat.cmp(&other.heartbeat) {
             Ordering::Less => other.until,
             Ordering::Equal => self.until.min(other.until),
             Ordering::Greater => self.until,
         };
-        let newest_heartbeat = self.head.max(other.head);
+        let newest_heartbeat = self.heartbeat.max(other.heartbeat);
         let entered = self.entered.max(other.entered);
-        Self { head: newest_heartbeat, entered, until, ..self.clone() }
+        Self { heartbeat: newest_heartbeat, entered, until, ..self.clone() }
     }
 
     /// Returns whether the certificate should still be gossiped to all nodes, which is the case during the
@@ -221,7 +221,7 @@ impl DeathCertificates {
         self.by_node.retain(|&id, stored| {
             let stops_gossiping = stored.is_gossiped && !stored.certificate.should_gossip(now);
             if stops_gossiping {
-                no_longer_gossiped.push(DigestEntry::for_certificate(id, stored.certificate.head));
+                no_longer_gossiped.push(DigestEntry::for_certificate(id, stored.certificate.heartbeat));
                 stored.is_gossiped = false;
             }
             stored.certificate.until > now
@@ -256,7 +256,7 @@ impl DeathCertificates {
 impl StoredDeathCertificate {
     /// Returns the certificate's digest entry, or `None` if the certificate is no longer gossiped.
     pub(crate) fn digest_entry(&self, id: NodeId) -> Option<DigestEntry> {
-        self.is_gossiped.then(|| DigestEntry::for_certificate(id, self.certificate.head))
+        self.is_gossiped.then(|| DigestEntry::for_certificate(id, self.certificate.heartbeat))
     }
 
     /// Returns when the certificate next changes status: when gossiping stops, or else when the certificate
@@ -282,7 +282,7 @@ mod tests {
 
     fn certificate(heartbeat: HeartbeatState, entered: i64, until: i64) -> DeathCertificate {
         let name = NodeName::new("ann").unwrap();
-        DeathCertificate { name, head: heartbeat, entered: at_second(entered), until: at_second(until) }
+        DeathCertificate { name, heartbeat: heartbeat, entered: at_second(entered), until: at_second(until) }
     }
 
     /// A forgotten node is brought back only by a heartbeat that is higher than the one in its death
@@ -325,8 +325,8 @@ mod tests {
             assert_eq!(first.merged(&second), second.merged(&first));
             assert_eq!(first.merged(&second).merged(&third), first.merged(&second.merged(&third)));
             for (heartbeat, authored_at) in [
-                (first.head, second.entered),
-                (second.head, first.entered),
+                (first.heartbeat, second.entered),
+                (second.heartbeat, first.entered),
                 (heartbeat_state(1, 9), first.entered),
             ] {
                 let is_covered_by_either = first.covers_heartbeat(heartbeat, authored_at)

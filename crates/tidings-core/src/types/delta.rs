@@ -87,7 +87,7 @@ impl Delta {
     /// Creates a delta that announces that `owner` was forgotten.
     #[must_use]
     pub fn forgotten(owner: NodeId, certificate: DeathCertificate) -> Self {
-        let DigestEntry { generation, max, .. } = DigestEntry::for_certificate(owner, certificate.head);
+        let DigestEntry { generation, max, .. } = DigestEntry::for_certificate(owner, certificate.heartbeat);
         let introduction = None;
         let span = DeltaSpan::Forgotten(certificate);
         let gc = Version(0);

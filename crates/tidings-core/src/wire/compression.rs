@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn the_stated_length_must_be_true_and_within_the_limit() {
         let entry = DigestEntry::unknown(NodeId(7));
-        let batch = DeltaBatch { large: vec![entry; 100], ..DeltaBatch::default() };
+        let batch = DeltaBatch { oversized: vec![entry; 100], ..DeltaBatch::default() };
         let mut plain = Writer::from_buffer(Vec::new());
         super::super::write_ack2(&mut plain, &batch);
         let plain = plain.into_bytes();

@@ -31,8 +31,8 @@ const ENTRY_FLAG_EPHEMERAL: u8 = 0b100;
 
 pub(super) fn write_sender(out: &mut Writer, sender: &Sender) {
     out.write_u64(sender.id.0);
-    out.write_varint(sender.head.generation.0);
-    out.write_varint(sender.head.heartbeat.0);
+    out.write_varint(sender.heartbeat.generation.0);
+    out.write_varint(sender.heartbeat.heartbeat.0);
     out.write_varint(sender.max.0);
 }
 
@@ -40,7 +40,11 @@ pub(super) fn read_sender(reader: &mut Reader<'_>) -> Result<Sender, WireError> 
     let id = NodeId(reader.read_u64()?);
     let generation = nonzero_generation(reader.read_varint()?)?;
     let heartbeat = Heartbeat(reader.read_varint()?);
-    Ok(Sender { id, head: HeartbeatState { generation, heartbeat }, max: Version(reader.read_varint()?) })
+    Ok(Sender {
+        id,
+        heartbeat: HeartbeatState { generation, heartbeat },
+        max: Version(reader.read_varint()?),
+    })
 }
 
 /// Writes heartbeats column by column: first all ids, then all generations as offsets from the lowest one,
@@ -100,7 +104,7 @@ pub(super) fn read_heartbeats(reader: &mut Reader<'_>) -> Result<Vec<HeartbeatEn
 /// Writes the compact heartbeats of consecutive nodes, if there are any. `runs` stands in for an `Option`,
 /// and has at most one item.
 pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats]) {
-    for ShortHeartbeats { first, beats } in runs {
+    for ShortHeartbeats { first, short_heartbeats: beats } in runs {
         out.write_varint(u64::from(*first));
         out.write_varint(beats.len() as u64);
         for ShortHeartbeat { round, age } in beats {
@@ -119,7 +123,7 @@ pub(super) fn read_short_heartbeats(reader: &mut Reader<'_>) -> Result<ShortHear
     if beats.is_empty() {
         Err(WireError::Malformed("an empty run of heartbeats"))
     } else {
-        Ok(ShortHeartbeats { first: first_index, beats })
+        Ok(ShortHeartbeats { first: first_index, short_heartbeats: beats })
     }
 }
 
@@ -129,7 +133,7 @@ pub(super) fn nonzero_generation(number: u64) -> Result<Generation, WireError> {
 
 pub(super) fn write_evidence_list(out: &mut Writer, evidence: &[Evidence]) {
     out.write_varint(evidence.len() as u64);
-    for Evidence { head, since, until, accusers } in evidence {
+    for Evidence { heartbeat: head, since, until, accusers } in evidence {
         out.write_u64(head.id.0);
         let numbers = [
             head.generation.0,
@@ -166,7 +170,7 @@ fn read_evidence_item(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
         let reporter_id = NodeId(reader.read_u64()?);
         Ok((reporter_id, read_varint_u32(reader)?))
     })?;
-    Ok(Evidence { head: HeartbeatEntry { id, generation, heartbeat, age }, since, until, accusers })
+    Ok(Evidence { heartbeat: HeartbeatEntry { id, generation, heartbeat, age }, since, until, accusers })
 }
 
 pub(super) fn read_single_evidence(reader: &mut Reader<'_>) -> Result<Evidence, WireError> {
@@ -194,7 +198,7 @@ pub(super) fn write_optional_digest_window(out: &mut Writer, windows: &[DigestWi
     for window in windows {
         out.write_u64(window.first.0);
         out.write_u64(window.last.0);
-        write_digest_entries(out, &window.lines);
+        write_digest_entries(out, &window.digest_entries);
     }
 }
 
@@ -264,7 +268,7 @@ pub(super) fn read_sketch_cells(reader: &mut Reader<'_>) -> Result<Vec<SketchCel
 /// Writes an optional list of digest fingerprints (two-byte hashes of digest entries), given as a slice of at
 /// most one list.
 pub(super) fn write_digest_fingerprints(out: &mut Writer, lists: &[DigestFingerprints]) {
-    for DigestFingerprints { is_whole, marks } in lists {
+    for DigestFingerprints { is_whole, fingerprints: marks } in lists {
         out.write_u8(u8::from(*is_whole));
         write_fingerprint_list(out, marks);
     }
@@ -276,7 +280,7 @@ pub(super) fn read_digest_fingerprints(reader: &mut Reader<'_>) -> Result<Digest
         1 => true,
         _ => return Err(WireError::Malformed("an invalid completeness flag on its fingerprints")),
     };
-    Ok(DigestFingerprints { is_whole, marks: read_fingerprint_list(reader)? })
+    Ok(DigestFingerprints { is_whole, fingerprints: read_fingerprint_list(reader)? })
 }
 
 pub(super) fn write_fingerprint_list(out: &mut Writer, fingerprints: &[u16]) {
@@ -326,21 +330,21 @@ fn read_varint_u32(reader: &mut Reader<'_>) -> Result<u32, WireError> {
 }
 
 pub(super) fn write_piece_request(out: &mut Writer, request: &FetchPieces) {
-    write_digest_entry(out, &request.line);
+    write_digest_entry(out, &request.digest_entry);
     out.write_varint(request.offset.into());
     out.write_varint(request.count.into());
 }
 
 pub(super) fn read_piece_request(reader: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
     Ok(FetchPieces {
-        line: read_digest_entry(reader)?,
+        digest_entry: read_digest_entry(reader)?,
         offset: read_varint_u32(reader)?,
         count: read_varint_u32(reader)?,
     })
 }
 
 pub(super) fn write_piece(out: &mut Writer, piece: &Piece) {
-    write_digest_entry(out, &piece.line);
+    write_digest_entry(out, &piece.digest_entry);
     out.write_varint(piece.total.into());
     out.write_u32(piece.checksum);
     out.write_varint(saturating_millis(piece.age));
@@ -359,7 +363,7 @@ pub(super) fn read_piece(reader: &mut Reader<'_>) -> Result<Piece, WireError> {
     if content.is_empty() || end_offset > total.into() {
         return Err(WireError::Malformed("a fragment that extends past the end of its delta"));
     }
-    Ok(Piece { line: digest_entry, total, checksum, age, offset, bytes: content })
+    Ok(Piece { digest_entry: digest_entry, total, checksum, age, offset, bytes: content })
 }
 
 pub(super) fn write_reply_part(out: &mut Writer, part: &ReplyPart) {
@@ -420,11 +424,12 @@ pub(super) fn read_name_holder(reader: &mut Reader<'_>) -> Result<NameHolder, Wi
 pub(super) fn read_digest_window(reader: &mut Reader<'_>) -> Result<DigestWindow, WireError> {
     let first_id = NodeId(reader.read_u64()?);
     let last_id = NodeId(reader.read_u64()?);
-    let window = DigestWindow { first: first_id, last: last_id, lines: read_digest_entries(reader)? };
-    let are_all_in_range = window.lines.iter().all(|digest_entry| {
+    let window =
+        DigestWindow { first: first_id, last: last_id, digest_entries: read_digest_entries(reader)? };
+    let are_all_in_range = window.digest_entries.iter().all(|digest_entry| {
         (first_id..=last_id).contains(&digest_entry.id) && digest_entry.known_revision().is_some()
     });
-    let is_sorted = window.lines.is_sorted_by(|previous, next| previous.id < next.id);
+    let is_sorted = window.digest_entries.is_sorted_by(|previous, next| previous.id < next.id);
     if first_id <= last_id && are_all_in_range && is_sorted {
         Ok(window)
     } else {
@@ -713,7 +718,7 @@ pub(super) fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, WireEr
 }
 
 pub(super) fn write_death_certificate(out: &mut Writer, certificate: &DeathCertificate) {
-    let DeathCertificate { name, head, entered, until } = certificate;
+    let DeathCertificate { name, heartbeat: head, entered, until } = certificate;
     let origin = Moment::default();
     out.write_u8(DELTA_FLAG_FORGOTTEN);
     out.write_varint(head.generation.0);
@@ -737,5 +742,5 @@ pub(super) fn read_death_certificate(reader: &mut Reader<'_>) -> Result<DeathCer
     let name = read_node_name(reader)?;
     let head = HeartbeatState { generation, heartbeat };
     let origin = Moment::default();
-    Ok(DeathCertificate { name, head, entered: origin - age, until: origin + remaining_lifetime })
+    Ok(DeathCertificate { name, heartbeat: head, entered: origin - age, until: origin + remaining_lifetime })
 }

@@ -33,7 +33,7 @@ pub struct Sender {
     /// The id of the sending node.
     pub id: NodeId,
     /// The current generation and heartbeat of the sending node.
-    pub head: HeartbeatState,
+    pub heartbeat: HeartbeatState,
     /// The version of the sending node's newest write to its own keys.
     pub max: Version,
 }
@@ -47,7 +47,7 @@ pub enum Body {
     /// responder lacks.
     Ack(Ack),
     /// The last message of a gossip exchange, with the deltas that the responder requested. ACK2s also carry
-    /// the response to an [`Ask`](Self::Ask) and, on a stream, to a [`Fetch`](Self::Fetch).
+    /// the response to an [`RumorRequest`](Self::RumorRequest) and, on a stream, to a [`Fetch`](Self::Fetch).
     Ack2(DeltaBatch),
     /// Unrequested updates from a node that gossips in push mode. The sender expects no response.
     Push(Push),
@@ -55,15 +55,15 @@ pub enum Body {
     Rumor(Rumor),
     /// A request for updates that a rumor announced. The digest entries state what the requester already has,
     /// and the receiver responds with an ACK2 that contains everything newer.
-    Ask(Vec<DigestEntry>),
+    RumorRequest(Vec<DigestEntry>),
     /// The response to a SYN whose generation is implausibly far ahead of the responder's wall clock.
     Refusal(GenerationRefusal),
     /// An indirect probe request (SWIM's ping-req), which names the suspected node and its failed probes so
-    /// far. The receiver should probe that node, and respond with a [`Report`](Self::Report).
-    Help(Evidence),
+    /// far. The receiver should probe that node, and respond with a [`ProbeReport`](Self::ProbeReport).
+    IndirectProbe(Evidence),
     /// The result of an indirect probe: the sender's failed probes of the suspected node. `accusers` is empty
     /// if the suspected node responded.
-    Report(Evidence),
+    ProbeReport(Evidence),
     /// A request, sent on a stream, for state that is too large for datagrams.
     Fetch(Fetch),
     /// A request for pieces of a delta that is too large for one datagram. This is the fallback when no
@@ -73,10 +73,10 @@ pub enum Body {
     Piece(Piece),
     /// A name query, which detects duplicate node names: asks the receiver which process uses the sender's
     /// node name. Carries the sender's own process id.
-    Who(ProcessId),
-    /// The response to a name query ([`Who`](Self::Who)), which says which process uses the requester's node
+    NameQuery(ProcessId),
+    /// The response to a name query ([`NameQuery`](Self::NameQuery)), which says which process uses the requester's node
     /// name.
-    Namesake(NameHolder),
+    NameQueryResponse(NameHolder),
     /// A part of the sender's answers to a cluster-wide query that the receiver started. The receiver
     /// acknowledges each part with a [`Receipt`](Self::Receipt).
     Reply(ReplyPart),
@@ -84,10 +84,10 @@ pub enum Body {
     Receipt(ReplyReceipt),
     /// A connectivity check, as sent by `tidings doctor`: asks the receiver for the source address that it
     /// observes. The sender need not be a cluster member.
-    Check(Padding),
-    /// The response to a connectivity check ([`Check`](Self::Check)), with the observed source address and
+    ConnectivityCheck(Padding),
+    /// The response to a connectivity check ([`ConnectivityCheck`](Self::ConnectivityCheck)), with the observed source address and
     /// the responder's wall clock.
-    Seen(CheckResponse),
+    ConnectivityResponse(ConnectivityResponse),
     /// A request to keep a stream open, so that each end notices when the other's process ends. The same
     /// message serves as the response and as a keepalive.
     Watch,
@@ -104,14 +104,14 @@ pub struct Syn {
     /// The hash of all the sender's digest entries. Two nodes with equal summaries hold the same state.
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
-    pub heads: Vec<HeartbeatEntry>,
+    pub heartbeats: Vec<HeartbeatEntry>,
     /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The digest entries of the owners that changed recently at the sender, newest first.
-    pub lines: Vec<DigestEntry>,
+    pub digest_entries: Vec<DigestEntry>,
     /// Two-byte fingerprints of the digest entries of recently added nodes. While many nodes are joining,
-    /// these replace those nodes' entries in `lines`, because far more fingerprints fit in a datagram.
-    pub marks: Option<DigestFingerprints>,
+    /// these replace those nodes' entries in `digest_entries`, because far more fingerprints fit in a datagram.
+    pub fingerprints: Option<DigestFingerprints>,
     /// A sketch (invertible Bloom lookup table) of the sender's whole digest, from which the receiver decodes
     /// the entries that differ. Empty unless the last exchange found that the two nodes' digests differ in
     /// more than the entries of recently changed owners.
@@ -123,7 +123,7 @@ pub struct Syn {
     /// its source address.
     pub cookie: Option<Cookie>,
     /// The sender's write quota for flow control. `None` if its writes are not limited.
-    pub share: Option<WriteQuota>,
+    pub write_quota: Option<WriteQuota>,
     /// The ids of the nodes that the sender considers unreachable, split into buckets and combined into one
     /// XOR sum per bucket. The receiver compares them with its own sums to find unreachable nodes that the
     /// sender still considers live.
@@ -141,7 +141,7 @@ pub struct DigestFingerprints {
     /// datagram.
     pub is_whole: bool,
     /// The fingerprints of the digest entries, most recently changed first.
-    pub marks: Vec<u16>,
+    pub fingerprints: Vec<u16>,
 }
 
 /// The response to a SYN. It carries the deltas that the initiator lacks, and requests those that the
@@ -152,16 +152,16 @@ pub struct Ack {
     /// with this message.
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
-    pub heads: Vec<HeartbeatEntry>,
+    pub heartbeats: Vec<HeartbeatEntry>,
     /// Relayed heartbeats of other nodes, in a compact form that omits ids and generations. They are sent
     /// only if this ACK's `summary` equals the SYN's, so that the initiator already knows the omitted values,
     /// and if the responder considers no node unreachable or suspected.
-    pub beats: Option<ShortHeartbeats>,
+    pub short_heartbeats: Option<ShortHeartbeats>,
     /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The responder's digest entries that differ from the initiator's. An older entry requests a delta. A
     /// newer entry means that the responder's delta did not fit in this message.
-    pub lines: Vec<DigestEntry>,
+    pub digest_entries: Vec<DigestEntry>,
     /// The fingerprints (two-byte hashes of digest entries) from the SYN that match none of the responder's
     /// recent changes. Listing a fingerprint here requests the delta for its digest entry.
     pub missing: Vec<u16>,
@@ -169,15 +169,15 @@ pub struct Ack {
     pub deltas: Vec<Delta>,
     /// The responder's digest entries for oversized owners, whose next delta does not fit in any datagram.
     /// The initiator has to fetch these deltas on a stream, or split over several datagrams.
-    pub large: Vec<DigestEntry>,
+    pub oversized: Vec<DigestEntry>,
     /// Whether the initiator is so far behind that it should fetch the remaining state on a stream.
-    pub has_much: bool,
+    pub is_far_behind: bool,
     /// An address validation cookie, present if the responder held something back because the initiator's
     /// address is not validated yet. The initiator gets a full response if it repeats the SYN with this
     /// cookie.
     pub cookie: Option<Cookie>,
     /// The sender's write quota for flow control. `None` if its writes are not limited.
-    pub share: Option<WriteQuota>,
+    pub write_quota: Option<WriteQuota>,
     /// The responder's progress in joining the cluster. Present only until the responder has joined, as a
     /// warning that its state may be incomplete.
     pub newcomer: Option<JoinStatus>,
@@ -219,9 +219,9 @@ pub struct DeltaBatch {
     pub deltas: Vec<Delta>,
     /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
     /// receiver has to fetch these deltas on a stream, or split over several datagrams.
-    pub large: Vec<DigestEntry>,
+    pub oversized: Vec<DigestEntry>,
     /// Whether the receiver is still so far behind that it should fetch the remaining state on a stream.
-    pub has_much: bool,
+    pub is_far_behind: bool,
 }
 
 /// The single message of a gossip round in push mode, which carries recent updates without a request.
@@ -230,12 +230,12 @@ pub struct Push {
     /// The hash of all the sender's digest entries. Two nodes with equal summaries hold the same state.
     pub summary: Summary,
     /// Relayed heartbeats: the newest ones that the sender knows for a few other nodes.
-    pub heads: Vec<HeartbeatEntry>,
+    pub heartbeats: Vec<HeartbeatEntry>,
     /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The digest entries of recently changed owners whose deltas did not fit. A receiver that is behind
     /// pulls those deltas.
-    pub lines: Vec<DigestEntry>,
+    pub digest_entries: Vec<DigestEntry>,
     /// The sender's complete digest for one range of node ids. Each push covers the next range, so that
     /// receivers eventually notice updates that they missed long ago.
     pub window: Option<DigestWindow>,
@@ -243,7 +243,7 @@ pub struct Push {
     pub deltas: Vec<Delta>,
     /// The sender's digest entries for oversized owners, whose next delta does not fit in any datagram. The
     /// receiver has to fetch these deltas on a stream, or split over several datagrams.
-    pub large: Vec<DigestEntry>,
+    pub oversized: Vec<DigestEntry>,
 }
 
 /// A message that spreads new updates immediately, between gossip rounds. Every rumor also announces the
@@ -253,8 +253,8 @@ pub struct Rumor {
     /// Reports of nodes that have failed many probes, and refutations that say that such a node is alive.
     pub evidence: Vec<Evidence>,
     /// The sender's digest entries for the updates that this rumor announces. A receiver that is behind
-    /// requests the deltas with a [`Body::Ask`] that repeats this message's exchange id.
-    pub lines: Vec<DigestEntry>,
+    /// requests the deltas with a [`Body::RumorRequest`] that repeats this message's exchange id.
+    pub digest_entries: Vec<DigestEntry>,
     /// Deltas that are pushed directly, instead of being announced and then requested.
     pub deltas: Vec<Delta>,
     /// Whether the receiver should report which of the deltas it already had. That report is another rumor.
@@ -267,13 +267,13 @@ pub struct Rumor {
 }
 
 /// A request, sent on a TCP stream, for key-value state that is too large for datagrams. It asks for all
-/// updates that are newer than the requester's digest entries in `lines` and in `window`.
+/// updates that are newer than the requester's digest entries in `digest_entries` and in `window`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     /// The requester's digest entries for the individual owners that it wants to fetch.
-    pub lines: Vec<DigestEntry>,
+    pub digest_entries: Vec<DigestEntry>,
     /// The requester's complete digest for a range of node ids, which requests updates of every owner in that
-    /// range. `None` if only the owners in `lines` are wanted.
+    /// range. `None` if only the owners in `digest_entries` are wanted.
     pub window: Option<DigestWindow>,
 }
 
@@ -281,7 +281,7 @@ pub struct Fetch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchPieces {
     /// The requester's digest entry for the owner. The requested delta starts after this version.
-    pub line: DigestEntry,
+    pub digest_entry: DigestEntry,
     /// The offset of the first requested byte within the encoded delta.
     pub offset: u32,
     /// The number of requested pieces (datagram-sized fragments of the encoded delta).
@@ -293,7 +293,7 @@ pub struct FetchPieces {
 pub struct Piece {
     /// The digest entry from the request, which identifies the owner and the version that the delta starts
     /// after.
-    pub line: DigestEntry,
+    pub digest_entry: DigestEntry,
     /// The length of the whole encoded delta, in bytes.
     pub total: u32,
     /// The CRC-32 of the whole encoded delta.
@@ -342,9 +342,9 @@ pub struct ReplyReceipt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Padding(pub u16);
 
-/// The response to a [connectivity check](Body::Check), which describes how the check arrived.
+/// The response to a [connectivity check](Body::ConnectivityCheck), which describes how the check arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CheckResponse {
+pub struct ConnectivityResponse {
     /// The responder's wall clock time.
     pub clock: WallClock,
     /// The source address of the connectivity check, as the responder observed it.
@@ -359,7 +359,7 @@ pub struct CheckResponse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId(pub u64);
 
-/// The response to a [name query](Body::Who): what the responder knows about the process that uses the
+/// The response to a [name query](Body::NameQuery): what the responder knows about the process that uses the
 /// requester's node name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameHolder {
@@ -399,7 +399,7 @@ pub struct ShortHeartbeats {
     /// The index of the first node of the run, among all known nodes sorted by id.
     pub first: u32,
     /// The heartbeats, in ascending order of node id.
-    pub beats: Vec<ShortHeartbeat>,
+    pub short_heartbeats: Vec<ShortHeartbeat>,
 }
 
 /// A heartbeat encoded in three bytes, for a receiver that already knows the node and its generation.
@@ -449,7 +449,7 @@ impl CompactDuration {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
     /// The id of the suspected node, with the newest heartbeat that the sender knows for that node.
-    pub head: HeartbeatEntry,
+    pub heartbeat: HeartbeatEntry,
     /// The time since the first failed probe was sent or, in a refutation, since the node responded. Encoded
     /// in milliseconds.
     pub since: Duration,
@@ -469,7 +469,7 @@ pub struct DigestWindow {
     /// The highest node id of the range, inclusive.
     pub last: NodeId,
     /// The digest entries of all owners in the range that the sender knows, sorted by id.
-    pub lines: Vec<DigestEntry>,
+    pub digest_entries: Vec<DigestEntry>,
 }
 
 /// The maximum number of XOR sums in [`Syn::unreachable`].

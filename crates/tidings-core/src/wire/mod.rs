@@ -41,8 +41,8 @@ use crate::types::digest_summary::Summary;
 use crate::types::time::WallClock;
 use crate::wire::envelope::Envelope;
 use crate::wire::message::{
-    Ack, Body, CheckResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder, ProcessId,
-    Push, Rumor, Syn,
+    Ack, Body, ConnectivityResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder,
+    ProcessId, Push, Rumor, Syn,
 };
 use crate::wire::transfer_section::TransferSection;
 
@@ -331,20 +331,20 @@ fn message_kind(message: &Message) -> u8 {
         Body::Ack(_) => KIND_ACK,
         Body::Ack2(_) => KIND_ACK2,
         Body::Refusal(_) => KIND_GENERATION_REFUSAL,
-        Body::Help(_) => KIND_INDIRECT_PROBE,
-        Body::Report(_) => KIND_PROBE_REPORT,
+        Body::IndirectProbe(_) => KIND_INDIRECT_PROBE,
+        Body::ProbeReport(_) => KIND_PROBE_REPORT,
         Body::Push(_) => KIND_PUSH,
         Body::Fetch(_) => KIND_FETCH,
         Body::FetchPieces(_) => KIND_FETCH_PIECES,
         Body::Piece(_) => KIND_PIECE,
-        Body::Who(_) => KIND_NAME_QUERY,
-        Body::Namesake(_) => KIND_NAME_QUERY_RESPONSE,
+        Body::NameQuery(_) => KIND_NAME_QUERY,
+        Body::NameQueryResponse(_) => KIND_NAME_QUERY_RESPONSE,
         Body::Rumor(_) => KIND_RUMOR,
-        Body::Ask(_) => KIND_RUMOR_REQUEST,
+        Body::RumorRequest(_) => KIND_RUMOR_REQUEST,
         Body::Reply(_) => KIND_QUERY_REPLY,
         Body::Receipt(_) => KIND_REPLY_RECEIPT,
-        Body::Check(_) => KIND_CONNECTIVITY_CHECK,
-        Body::Seen(_) => KIND_CONNECTIVITY_RESPONSE,
+        Body::ConnectivityCheck(_) => KIND_CONNECTIVITY_CHECK,
+        Body::ConnectivityResponse(_) => KIND_CONNECTIVITY_RESPONSE,
         Body::Watch => KIND_WATCH,
         Body::Unwatch => KIND_UNWATCH,
     }
@@ -405,20 +405,20 @@ fn write_sections(out: &mut Writer, message: &Message) {
         Body::Ack2(batch) => write_ack2(out, batch),
         Body::Push(push) => write_push(out, push),
         Body::Rumor(rumor) => write_rumor(out, rumor),
-        Body::Ask(digest_entries) => {
+        Body::RumorRequest(digest_entries) => {
             write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, digest_entries, write_digest_entries);
         }
         Body::Refusal(refusal) => {
             out.write_section(TAG_WALL_CLOCK, |out| out.write_varint(refusal.clock.0));
             write_section_if_nonempty(out, TAG_PEER_ADDRESSES, &refusal.others, write_addresses);
         }
-        Body::Help(evidence) | Body::Report(evidence) => {
+        Body::IndirectProbe(evidence) | Body::ProbeReport(evidence) => {
             out.write_section(TAG_FAILURE_EVIDENCE, |out| {
                 field_codecs::write_evidence_list(out, std::slice::from_ref(evidence));
             });
         }
         Body::Fetch(fetch) => {
-            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &fetch.lines, write_digest_entries);
+            write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &fetch.digest_entries, write_digest_entries);
             write_section_if_nonempty(
                 out,
                 TAG_DIGEST_WINDOW,
@@ -430,24 +430,24 @@ fn write_sections(out: &mut Writer, message: &Message) {
             out.write_section(TAG_PIECES, |out| field_codecs::write_piece_request(out, request));
         }
         Body::Piece(piece) => out.write_section(TAG_PIECES, |out| field_codecs::write_piece(out, piece)),
-        Body::Who(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
-        Body::Namesake(holder) => write_name_holder_sections(out, holder),
+        Body::NameQuery(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
+        Body::NameQueryResponse(holder) => write_name_holder_sections(out, holder),
         Body::Reply(reply_part) => {
             out.write_section(TAG_QUERY_REPLY, |out| field_codecs::write_reply_part(out, reply_part));
         }
         Body::Receipt(receipt) => {
             out.write_section(TAG_QUERY_REPLY, |out| field_codecs::write_reply_receipt(out, *receipt));
         }
-        Body::Check(padding) => padding::write_padding(out, *padding),
-        Body::Seen(response) => write_connectivity_response(out, response),
+        Body::ConnectivityCheck(padding) => padding::write_padding(out, *padding),
+        Body::ConnectivityResponse(response) => write_connectivity_response(out, response),
         Body::Watch | Body::Unwatch => {}
     }
 }
 
 fn write_syn(out: &mut Writer, syn: &Syn) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(syn.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heads, field_codecs::write_heartbeats);
-    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &syn.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &syn.heartbeats, field_codecs::write_heartbeats);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &syn.digest_entries, write_digest_entries);
     write_section_if_nonempty(
         out,
         TAG_DIGEST_WINDOW,
@@ -457,11 +457,16 @@ fn write_syn(out: &mut Writer, syn: &Syn) {
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &syn.evidence, field_codecs::write_evidence_list);
     write_section_if_nonempty(out, TAG_COOKIE, syn.cookie.as_slice(), field_codecs::write_optional_cookie);
     write_section_if_nonempty(out, TAG_SKETCH, &syn.sketch, field_codecs::write_sketch_cells);
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, syn.share.as_slice(), field_codecs::write_optional_quota);
+    write_section_if_nonempty(
+        out,
+        TAG_WRITE_QUOTA,
+        syn.write_quota.as_slice(),
+        field_codecs::write_optional_quota,
+    );
     write_section_if_nonempty(
         out,
         TAG_FINGERPRINTS,
-        syn.marks.as_slice(),
+        syn.fingerprints.as_slice(),
         field_codecs::write_digest_fingerprints,
     );
     write_section_if_nonempty(
@@ -475,20 +480,25 @@ fn write_syn(out: &mut Writer, syn: &Syn) {
 
 fn write_ack(out: &mut Writer, ack: &Ack) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(ack.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heads, field_codecs::write_heartbeats);
-    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &ack.heartbeats, field_codecs::write_heartbeats);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &ack.digest_entries, write_digest_entries);
     write_section_if_nonempty(out, TAG_DELTAS, &ack.deltas, field_codecs::write_deltas);
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &ack.evidence, field_codecs::write_evidence_list);
-    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.large, write_digest_entries);
-    write_flag_section(out, TAG_STREAM_ADVISED, ack.has_much);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &ack.oversized, write_digest_entries);
+    write_flag_section(out, TAG_STREAM_ADVISED, ack.is_far_behind);
     write_section_if_nonempty(out, TAG_COOKIE, ack.cookie.as_slice(), field_codecs::write_optional_cookie);
     write_section_if_nonempty(
         out,
         TAG_SHORT_HEARTBEATS,
-        ack.beats.as_slice(),
+        ack.short_heartbeats.as_slice(),
         field_codecs::write_short_heartbeats,
     );
-    write_section_if_nonempty(out, TAG_WRITE_QUOTA, ack.share.as_slice(), field_codecs::write_optional_quota);
+    write_section_if_nonempty(
+        out,
+        TAG_WRITE_QUOTA,
+        ack.write_quota.as_slice(),
+        field_codecs::write_optional_quota,
+    );
     write_section_if_nonempty(out, TAG_FINGERPRINTS, &ack.missing, field_codecs::write_fingerprint_list);
     write_section_if_nonempty(out, TAG_JOIN_STATUS, ack.newcomer.as_slice(), field_codecs::write_join_status);
     unreachable_flags::write_unreachable_flags(out, &ack.deltas);
@@ -498,15 +508,15 @@ fn write_ack(out: &mut Writer, ack: &Ack) {
 
 fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
     write_section_if_nonempty(out, TAG_DELTAS, &batch.deltas, field_codecs::write_deltas);
-    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &batch.large, write_digest_entries);
-    write_flag_section(out, TAG_STREAM_ADVISED, batch.has_much);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &batch.oversized, write_digest_entries);
+    write_flag_section(out, TAG_STREAM_ADVISED, batch.is_far_behind);
     unreachable_flags::write_unreachable_flags(out, &batch.deltas);
 }
 
 fn write_push(out: &mut Writer, push: &Push) {
     out.write_section(TAG_DIGEST_SUMMARY, |out| out.write_u64(push.summary.0));
-    write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heads, field_codecs::write_heartbeats);
-    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_HEARTBEATS, &push.heartbeats, field_codecs::write_heartbeats);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &push.digest_entries, write_digest_entries);
     write_section_if_nonempty(
         out,
         TAG_DIGEST_WINDOW,
@@ -515,12 +525,12 @@ fn write_push(out: &mut Writer, push: &Push) {
     );
     write_section_if_nonempty(out, TAG_DELTAS, &push.deltas, field_codecs::write_deltas);
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &push.evidence, field_codecs::write_evidence_list);
-    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.large, write_digest_entries);
+    write_section_if_nonempty(out, TAG_OVERSIZED_OWNERS, &push.oversized, write_digest_entries);
     unreachable_flags::write_unreachable_flags(out, &push.deltas);
 }
 
 fn write_rumor(out: &mut Writer, rumor: &Rumor) {
-    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.lines, write_digest_entries);
+    write_section_if_nonempty(out, TAG_DIGEST_ENTRIES, &rumor.digest_entries, write_digest_entries);
     write_section_if_nonempty(out, TAG_DELTAS, &rumor.deltas, field_codecs::write_deltas);
     write_section_if_nonempty(out, TAG_FAILURE_EVIDENCE, &rumor.evidence, field_codecs::write_evidence_list);
     write_flag_section(out, TAG_WANTS_FEEDBACK, rumor.wants_feedback);
@@ -548,14 +558,14 @@ fn read_name_holder_sections(sections: &mut SectionReader<'_>) -> Result<NameHol
     })
 }
 
-fn write_connectivity_response(out: &mut Writer, response: &CheckResponse) {
+fn write_connectivity_response(out: &mut Writer, response: &ConnectivityResponse) {
     out.write_section(TAG_WALL_CLOCK, |out| out.write_varint(response.clock.0));
     out.write_section(TAG_OBSERVED_ADDRESS, |out| field_codecs::write_address(out, response.from));
     padding::write_padding(out, response.padding);
 }
 
-fn read_connectivity_response(sections: &mut SectionReader<'_>) -> Result<CheckResponse, WireError> {
-    Ok(CheckResponse {
+fn read_connectivity_response(sections: &mut SectionReader<'_>) -> Result<ConnectivityResponse, WireError> {
+    Ok(ConnectivityResponse {
         clock: WallClock(sections.read_required(TAG_WALL_CLOCK, Reader::read_varint)?),
         from: sections.read_required(TAG_OBSERVED_ADDRESS, field_codecs::read_address)?,
         padding: sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default(),
@@ -622,15 +632,15 @@ fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, W
         KIND_ACK2 => Body::Ack2(read_ack2(sections)?),
         KIND_PUSH => Body::Push(Push {
             summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-            heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
-            lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+            heartbeats: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
+            digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
             window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
             deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
             evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
-            large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
+            oversized: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
         }),
         KIND_RUMOR => Body::Rumor(Rumor {
-            lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+            digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
             deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
             evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
             wants_feedback: sections.read_optional(TAG_WANTS_FEEDBACK, |_| Ok(()))?.is_some(),
@@ -638,38 +648,40 @@ fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, W
             crashed: None,
         }),
         KIND_RUMOR_REQUEST => {
-            Body::Ask(sections.read_required_list(TAG_DIGEST_ENTRIES, read_digest_entries)?)
+            Body::RumorRequest(sections.read_required_list(TAG_DIGEST_ENTRIES, read_digest_entries)?)
         }
         KIND_GENERATION_REFUSAL => Body::Refusal(GenerationRefusal {
             clock: WallClock(sections.read_required(TAG_WALL_CLOCK, Reader::read_varint)?),
             others: sections.read_optional_list(TAG_PEER_ADDRESSES, read_addresses)?,
         }),
-        KIND_INDIRECT_PROBE => {
-            Body::Help(sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?)
-        }
-        KIND_PROBE_REPORT => {
-            Body::Report(sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?)
-        }
+        KIND_INDIRECT_PROBE => Body::IndirectProbe(
+            sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?,
+        ),
+        KIND_PROBE_REPORT => Body::ProbeReport(
+            sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?,
+        ),
         KIND_FETCH => Body::Fetch(Fetch {
-            lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+            digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
             window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
         }),
         KIND_FETCH_PIECES => {
             Body::FetchPieces(sections.read_required(TAG_PIECES, field_codecs::read_piece_request)?)
         }
         KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, field_codecs::read_piece)?),
-        KIND_NAME_QUERY => Body::Who(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?)),
-        KIND_NAME_QUERY_RESPONSE => Body::Namesake(read_name_holder_sections(sections)?),
+        KIND_NAME_QUERY => {
+            Body::NameQuery(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?))
+        }
+        KIND_NAME_QUERY_RESPONSE => Body::NameQueryResponse(read_name_holder_sections(sections)?),
         KIND_QUERY_REPLY => {
             Body::Reply(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_part)?)
         }
         KIND_REPLY_RECEIPT => {
             Body::Receipt(sections.read_required(TAG_QUERY_REPLY, field_codecs::read_reply_receipt)?)
         }
-        KIND_CONNECTIVITY_CHECK => {
-            Body::Check(sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default())
-        }
-        KIND_CONNECTIVITY_RESPONSE => Body::Seen(read_connectivity_response(sections)?),
+        KIND_CONNECTIVITY_CHECK => Body::ConnectivityCheck(
+            sections.read_optional(TAG_PADDING, padding::read_padding)?.unwrap_or_default(),
+        ),
+        KIND_CONNECTIVITY_RESPONSE => Body::ConnectivityResponse(read_connectivity_response(sections)?),
         KIND_WATCH => Body::Watch,
         KIND_UNWATCH => Body::Unwatch,
         _ => return Err(WireError::Malformed("an unknown message type")),
@@ -687,15 +699,16 @@ fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, W
 fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
     Ok(Ack {
         summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-        heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
-        lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+        heartbeats: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
+        digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
         deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
         evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
-        large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
-        has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
+        oversized: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
+        is_far_behind: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
         cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
-        beats: sections.read_optional(TAG_SHORT_HEARTBEATS, field_codecs::read_short_heartbeats)?,
-        share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
+        short_heartbeats: sections
+            .read_optional(TAG_SHORT_HEARTBEATS, field_codecs::read_short_heartbeats)?,
+        write_quota: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
         missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
         newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
         // These sections follow the verdicts, so `read_message` reads them.
@@ -707,8 +720,8 @@ fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
 fn read_ack2(sections: &mut SectionReader<'_>) -> Result<DeltaBatch, WireError> {
     Ok(DeltaBatch {
         deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
-        large: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
-        has_much: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
+        oversized: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
+        is_far_behind: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
     })
 }
 
@@ -716,14 +729,14 @@ fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, Wire
     Ok(Syn {
         is_pull,
         summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
-        heads: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
-        lines: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+        heartbeats: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
+        digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
         window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
         evidence: sections.read_optional_list(TAG_FAILURE_EVIDENCE, field_codecs::read_evidence_list)?,
         cookie: sections.read_optional(TAG_COOKIE, Reader::read_u64)?.map(Cookie),
         sketch: sections.read_optional_list(TAG_SKETCH, field_codecs::read_sketch_cells)?,
-        share: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
-        marks: sections.read_optional(TAG_FINGERPRINTS, field_codecs::read_digest_fingerprints)?,
+        write_quota: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
+        fingerprints: sections.read_optional(TAG_FINGERPRINTS, field_codecs::read_digest_fingerprints)?,
         unreachable: sections
             .read_optional_list(TAG_UNREACHABLE_SUMS, field_codecs::read_unreachable_sums)?,
         rejected: sections.read_optional_list(TAG_REJECTED_OWNERS, read_digest_entries)?,

@@ -55,7 +55,8 @@ pub(crate) const MAX_FRAME_BYTES: usize = 64 << 10;
 
 /// Returns the maximum size of the fingerprints section in bytes, or 0 for `None`.
 pub(crate) fn fingerprints_len(fingerprints: Option<&DigestFingerprints>) -> usize {
-    fingerprints.map_or(0, |fingerprints| LIST_OVERHEAD + 1 + FINGERPRINT_LEN * fingerprints.marks.len())
+    fingerprints
+        .map_or(0, |fingerprints| LIST_OVERHEAD + 1 + FINGERPRINT_LEN * fingerprints.fingerprints.len())
 }
 
 /// Returns the maximum size in bytes of the ACK section that lists the SYN's fingerprints (digest entry
@@ -101,7 +102,7 @@ pub(crate) const SHORT_HEARTBEAT_LEN: usize = 3;
 
 /// Returns the maximum size in bytes of the section that carries the compact heartbeats in `run`.
 pub(crate) fn short_heartbeats_len(run: &ShortHeartbeats) -> usize {
-    LIST_OVERHEAD + MAX_VARINT_LEN + run.beats.len() * SHORT_HEARTBEAT_LEN
+    LIST_OVERHEAD + MAX_VARINT_LEN + run.short_heartbeats.len() * SHORT_HEARTBEAT_LEN
 }
 
 /// Returns the maximum size of the write quota section in bytes, or 0 for `None`.
@@ -113,7 +114,7 @@ pub(crate) fn quota_len(quota: Option<&WriteQuota>) -> usize {
 pub(crate) fn evidence_len(evidence: &Evidence) -> usize {
     let reporter_lens =
         evidence.accusers.iter().map(|(_, failed_probes)| 8 + varint_len(u64::from(*failed_probes)));
-    heartbeat_len(&evidence.head)
+    heartbeat_len(&evidence.heartbeat)
         + varint_len(saturating_millis(evidence.since))
         + varint_len(saturating_millis(evidence.until))
         + MAX_COUNT_LEN
@@ -198,7 +199,7 @@ pub(crate) fn has_all_digest_entries(ack: &Ack, max_datagram_len: usize) -> bool
     );
     let missing_len = missing_fingerprints_len(&ack.missing);
     let digest_len =
-        ack.lines.iter().map(digest_entry_len).sum::<usize>() + MAX_DIGEST_ENTRY_LEN + missing_len;
+        ack.digest_entries.iter().map(digest_entry_len).sum::<usize>() + MAX_DIGEST_ENTRY_LEN + missing_len;
     let delta_lens: Vec<_> = ack.deltas.iter().map(delta_len).collect();
     let had_spare_capacity = delta_lens.iter().sum::<usize>() + digest_len <= capacity;
     let reserved_len = capacity / 3;

@@ -37,10 +37,16 @@ pub(super) fn read_unreachable_flags(
         Body::Ack2(batch) => &mut batch.deltas,
         Body::Push(push) => &mut push.deltas,
         Body::Rumor(rumor) => &mut rumor.deltas,
-        Body::Syn(_) | Body::Ask(_) | Body::Refusal(_) | Body::Help(_) | Body::Report(_) => return Ok(()),
+        Body::Syn(_)
+        | Body::RumorRequest(_)
+        | Body::Refusal(_)
+        | Body::IndirectProbe(_)
+        | Body::ProbeReport(_) => return Ok(()),
         Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => return Ok(()),
-        Body::Who(_) | Body::Namesake(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
-        Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => return Ok(()),
+        Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
+        Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) | Body::Watch | Body::Unwatch => {
+            return Ok(());
+        }
     };
     sections
         .read_optional(TAG_UNREACHABLE_FLAGS, |reader| mark_listed_owners_unreachable(reader, deltas))

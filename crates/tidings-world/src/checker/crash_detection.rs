@@ -28,7 +28,7 @@ const LATE_MESSAGE_INTERVALS: u32 = 30;
 /// Returns the number of gossip intervals within which missing heartbeats alone must reveal a crash among
 /// `node_count` nodes. `slowdown_factor` is how many times longer updates take than in a full mesh.
 pub(super) fn max_intervals_without_probes(config: &Config, node_count: usize, slowdown_factor: u32) -> u32 {
-    let spacing = u32::try_from(node_count.div_ceil(config.heads * config.fanout)).unwrap_or(u32::MAX);
+    let spacing = u32::try_from(node_count.div_ceil(config.heartbeats * config.fanout)).unwrap_or(u32::MAX);
     let longest_spacing = spacing * if config.mode == Mode::Push { 16 } else { 4 };
     // A phi of 8 takes 18.4 spacings. The rest is for the age of heartbeats and the time between evaluations.
     (FLAP_DAMPING_INTERVALS + 25 * longest_spacing.max(slowdown_factor)).min(1_500)

@@ -390,16 +390,22 @@ impl Checker {
     /// (promise F5).
     pub(super) fn check_sent_heartbeats(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         let heartbeats: &[HeartbeatEntry] = match &message.body {
-            Body::Syn(syn) => &syn.heads,
-            Body::Ack(ack) => &ack.heads,
-            Body::Push(push) => &push.heads,
-            Body::Help(evidence) | Body::Report(evidence) => std::slice::from_ref(&evidence.head),
+            Body::Syn(syn) => &syn.heartbeats,
+            Body::Ack(ack) => &ack.heartbeats,
+            Body::Push(push) => &push.heartbeats,
+            Body::IndirectProbe(evidence) | Body::ProbeReport(evidence) => {
+                std::slice::from_ref(&evidence.heartbeat)
+            }
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
-            Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Rumor(_) | Body::Ask(_) => &[],
+            Body::NameQuery(_)
+            | Body::NameQueryResponse(_)
+            | Body::Refusal(_)
+            | Body::Rumor(_)
+            | Body::RumorRequest(_) => &[],
             Body::Reply(_)
             | Body::Receipt(_)
-            | Body::Check(_)
-            | Body::Seen(_)
+            | Body::ConnectivityCheck(_)
+            | Body::ConnectivityResponse(_)
             | Body::Watch
             | Body::Unwatch => &[],
         };

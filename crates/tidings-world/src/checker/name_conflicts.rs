@@ -30,7 +30,7 @@ impl Checker {
     /// Records `message` if it replies to a starting node's question whether its name is in use. Called just
     /// before `message` is delivered.
     pub(super) fn record_name_check_reply(&mut self, node_index: NodeIndex, message: &Message) {
-        let Body::Namesake(name_holder) = &message.body else { return };
+        let Body::NameQueryResponse(name_holder) = &message.body else { return };
         let takeover = &mut self.node_observations_mut(node_index).name_takeover;
         if !takeover.has_finished_name_check {
             takeover.predecessor_reported_live |= matches!(name_holder, NameHolder::At(_));

@@ -146,36 +146,45 @@ fn for_each_mention_of_node(
         &[DigestEntry],
         &[Delta],
     ) = match &message.body {
-        Body::Syn(syn) => (&syn.heads, &syn.evidence, &syn.lines, &[]),
-        Body::Ack(ack) => (&ack.heads, &ack.evidence, &ack.lines, &ack.deltas),
+        Body::Syn(syn) => (&syn.heartbeats, &syn.evidence, &syn.digest_entries, &[]),
+        Body::Ack(ack) => (&ack.heartbeats, &ack.evidence, &ack.digest_entries, &ack.deltas),
         Body::Ack2(ack2) => (&[], &[], &[], &ack2.deltas),
-        Body::Push(push) => (&push.heads, &push.evidence, &push.lines, &push.deltas),
-        Body::Rumor(rumor) => (&[], &rumor.evidence, &rumor.lines, &rumor.deltas),
-        Body::Ask(requested_entries) => (&[], &[], requested_entries, &[]),
-        Body::Help(evidence) | Body::Report(evidence) => (&[], std::slice::from_ref(evidence), &[], &[]),
-        Body::Fetch(fetch) => (&[], &[], &fetch.lines, &[]),
-        Body::FetchPieces(fetch) => (&[], &[], std::slice::from_ref(&fetch.line), &[]),
-        Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (&[], &[], &[], &[]),
-        Body::Reply(_) | Body::Receipt(_) | Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => {
+        Body::Push(push) => (&push.heartbeats, &push.evidence, &push.digest_entries, &push.deltas),
+        Body::Rumor(rumor) => (&[], &rumor.evidence, &rumor.digest_entries, &rumor.deltas),
+        Body::RumorRequest(requested_entries) => (&[], &[], requested_entries, &[]),
+        Body::IndirectProbe(evidence) | Body::ProbeReport(evidence) => {
+            (&[], std::slice::from_ref(evidence), &[], &[])
+        }
+        Body::Fetch(fetch) => (&[], &[], &fetch.digest_entries, &[]),
+        Body::FetchPieces(fetch) => (&[], &[], std::slice::from_ref(&fetch.digest_entry), &[]),
+        Body::Piece(_) | Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Refusal(_) => {
             (&[], &[], &[], &[])
         }
+        Body::Reply(_)
+        | Body::Receipt(_)
+        | Body::ConnectivityCheck(_)
+        | Body::ConnectivityResponse(_)
+        | Body::Watch
+        | Body::Unwatch => (&[], &[], &[], &[]),
     };
     let (window, large_owner_entries): (_, &[DigestEntry]) = match &message.body {
         Body::Syn(syn) => (syn.window.as_ref(), &[]),
-        Body::Push(push) => (push.window.as_ref(), &push.large),
-        Body::Ack(ack) => (None, &ack.large),
-        Body::Ack2(ack2) => (None, &ack2.large),
+        Body::Push(push) => (push.window.as_ref(), &push.oversized),
+        Body::Ack(ack) => (None, &ack.oversized),
+        Body::Ack2(ack2) => (None, &ack2.oversized),
         Body::Fetch(fetch) => (fetch.window.as_ref(), &[]),
-        Body::Help(_) | Body::Report(_) | Body::FetchPieces(_) | Body::Piece(_) => (None, &[]),
-        Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) => (None, &[]),
-        Body::Rumor(_) | Body::Ask(_) | Body::Reply(_) | Body::Receipt(_) => (None, &[]),
-        Body::Check(_) | Body::Seen(_) | Body::Watch | Body::Unwatch => (None, &[]),
+        Body::IndirectProbe(_) | Body::ProbeReport(_) | Body::FetchPieces(_) | Body::Piece(_) => (None, &[]),
+        Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Refusal(_) => (None, &[]),
+        Body::Rumor(_) | Body::RumorRequest(_) | Body::Reply(_) | Body::Receipt(_) => (None, &[]),
+        Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) | Body::Watch | Body::Unwatch => {
+            (None, &[])
+        }
     };
-    let all_heartbeats = heartbeats.iter().chain(evidence.iter().map(|evidence| &evidence.head));
+    let all_heartbeats = heartbeats.iter().chain(evidence.iter().map(|evidence| &evidence.heartbeat));
     for entry in all_heartbeats.filter(|entry| entry.id == id) {
         visit(entry.generation, entry.heartbeat, Version(0));
     }
-    let window_entries = window.into_iter().flat_map(|window_entries| &window_entries.lines);
+    let window_entries = window.into_iter().flat_map(|window_entries| &window_entries.digest_entries);
     let all_digest_entries = digest_entries.iter().chain(large_owner_entries).chain(window_entries);
     for digest_entry in all_digest_entries.filter(|digest_entry| digest_entry.id == id) {
         visit_digest_entry_counters(digest_entry, visit);

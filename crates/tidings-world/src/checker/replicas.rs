@@ -77,13 +77,13 @@ impl Checker {
             Body::Ack(ack) => &ack.evidence,
             Body::Push(push) => &push.evidence,
             Body::Rumor(rumor) => &rumor.evidence,
-            Body::Report(evidence) | Body::Help(evidence) => std::slice::from_ref(evidence),
+            Body::ProbeReport(evidence) | Body::IndirectProbe(evidence) => std::slice::from_ref(evidence),
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
-            Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Ask(_) => &[],
+            Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Refusal(_) | Body::RumorRequest(_) => &[],
             Body::Reply(_)
             | Body::Receipt(_)
-            | Body::Check(_)
-            | Body::Seen(_)
+            | Body::ConnectivityCheck(_)
+            | Body::ConnectivityResponse(_)
             | Body::Watch
             | Body::Unwatch => &[],
         };
@@ -92,12 +92,20 @@ impl Checker {
             Body::Ack2(ack2) => &ack2.deltas,
             Body::Push(push) => &push.deltas,
             Body::Rumor(rumor) => &rumor.deltas,
-            Body::Syn(_) | Body::Report(_) | Body::Help(_) | Body::Fetch(_) | Body::FetchPieces(_) => &[],
-            Body::Piece(_) | Body::Who(_) | Body::Namesake(_) | Body::Refusal(_) | Body::Ask(_) => &[],
+            Body::Syn(_)
+            | Body::ProbeReport(_)
+            | Body::IndirectProbe(_)
+            | Body::Fetch(_)
+            | Body::FetchPieces(_) => &[],
+            Body::Piece(_)
+            | Body::NameQuery(_)
+            | Body::NameQueryResponse(_)
+            | Body::Refusal(_)
+            | Body::RumorRequest(_) => &[],
             Body::Reply(_)
             | Body::Receipt(_)
-            | Body::Check(_)
-            | Body::Seen(_)
+            | Body::ConnectivityCheck(_)
+            | Body::ConnectivityResponse(_)
             | Body::Watch
             | Body::Unwatch => &[],
         };
@@ -107,7 +115,7 @@ impl Checker {
         }
         let record = self.node_observations_mut(node_index);
         let acquittals = all_evidence.iter().filter(|evidence| evidence.accusers.is_empty());
-        for id in acquittals.map(|evidence| evidence.head.id).chain([message.sender.id]) {
+        for id in acquittals.map(|evidence| evidence.heartbeat.id).chain([message.sender.id]) {
             if let Some(observed) = record
                 .observed_members
                 .get_mut(&id)
@@ -118,7 +126,7 @@ impl Checker {
         }
         record.replicas_to_recheck.extend(deltas.iter().map(|delta| delta.owner));
         if let Body::Piece(piece) = &message.body {
-            record.replicas_to_recheck.push(piece.line.id);
+            record.replicas_to_recheck.push(piece.digest_entry.id);
         }
         record.needs_own_state_check |= deltas.iter().any(|delta| Some(delta.owner) == record.node_id);
     }

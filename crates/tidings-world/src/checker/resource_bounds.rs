@@ -167,7 +167,7 @@ impl Checker {
             self.check_crash_report_rate(now, node_index);
         } else if is_part_of_direct_push(&node.config, message) {
             self.check_direct_push_rate(now, node_index, node);
-        } else if matches!(message.body, Body::Rumor(_) | Body::Ask(_)) {
+        } else if matches!(message.body, Body::Rumor(_) | Body::RumorRequest(_)) {
             self.check_rumor_rate_limits(now, node_index, node, message);
         }
         if matches!(message.body, Body::Syn(_) | Body::Push(_)) {
@@ -336,11 +336,11 @@ impl Checker {
     /// node keeps spreading an update.
     fn carries_only_publications(&mut self, now: Moment, node_index: NodeIndex, rumor: &Rumor) -> bool {
         // A digest entry for a forgotten node is a death certificate, not a publication.
-        if rumor.lines.iter().any(|digest_entry| digest_entry.max.0 >= 1 << 63) {
+        if rumor.digest_entries.iter().any(|digest_entry| digest_entry.max.0 >= 1 << 63) {
             return false;
         }
         let record = self.node_observations_mut(node_index);
-        let offered_owners = rumor.lines.iter().map(|digest_entry| digest_entry.id);
+        let offered_owners = rumor.digest_entries.iter().map(|digest_entry| digest_entry.id);
         let mut owners: Vec<_> = offered_owners.chain(rumor.deltas.iter().map(|delta| delta.owner)).collect();
         if owners.is_empty() {
             owners.extend(record.node_id);
@@ -387,7 +387,7 @@ impl Checker {
         if !node.config.durable {
             return;
         }
-        let generation = message.sender.head.generation;
+        let generation = message.sender.heartbeat.generation;
         let highest_sent = &mut self.node_observations_mut(node_index).highest_sent_generation;
         *highest_sent = (*highest_sent).max(generation);
         let saved_generation = node.state_on_disk.as_ref().map(|disk| disk.generation).unwrap_or_default();

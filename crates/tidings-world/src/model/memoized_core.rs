@@ -306,7 +306,7 @@ impl MemoizedCore {
     /// rejects it.
     pub(super) fn encode_and_intern_delta(&mut self, delta: Delta) -> Option<DeltaId> {
         let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
-        let sender = Sender { id: delta.owner, head: heartbeat, max: delta.max };
+        let sender = Sender { id: delta.owner, heartbeat: heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
         let bytes = self.codec.encode_envelope(&Message { sender, exchange: 0, body }.into());
         if let Some(&id) = self.delta_ids.get(&bytes) {

@@ -39,9 +39,9 @@ impl Driver {
         // A heartbeat of zero says that the sender only checks the name, and does not claim it.
         let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
         let message = Message {
-            sender: Sender { id: probe.subject, head, max: Version(0) },
+            sender: Sender { id: probe.subject, heartbeat: head, max: Version(0) },
             exchange: probe.exchange_id,
-            body: Body::Who(ProcessId(probe.exchange_id.into())),
+            body: Body::NameQuery(ProcessId(probe.exchange_id.into())),
         };
         self.transmitter().send_message(probe.address, &message.into()).await;
         self.replies
@@ -52,9 +52,9 @@ impl Driver {
 
     /// Delivers `message` to the join probe that it belongs to. Returns whether there is such a probe.
     pub(super) fn deliver_join_reply(&self, message: &Message) -> bool {
-        let reply = if let Body::Namesake(holder) = message.body {
+        let reply = if let Body::NameQueryResponse(holder) = message.body {
             JoinProbeReply::Answer(message.sender.id, holder)
-        } else if let Body::Who(_) = message.body {
+        } else if let Body::NameQuery(_) = message.body {
             JoinProbeReply::Echo
         } else {
             return false;

@@ -241,5 +241,5 @@ fn is_reply(envelope: &Envelope) -> bool {
         // Direct pushes and health notices travel on an ACK2 too, but may be unsolicited.
         return message.exchange != 0 && envelope.health_notice.is_none();
     }
-    matches!(message.body, Body::Ack(_) | Body::Report(_))
+    matches!(message.body, Body::Ack(_) | Body::ProbeReport(_))
 }

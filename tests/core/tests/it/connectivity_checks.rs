@@ -22,9 +22,9 @@ fn client_address() -> SocketAddr {
 /// generation is implausibly high, which must not keep a node from responding.
 fn padded_check_message(len: usize) -> Message {
     let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
-    let sender = Sender { id: NodeId(7), head: heartbeat_state, max: Version(0) };
-    let mut message = Message { sender, exchange: 9, body: Body::Check(Padding(0)) };
-    message.body = Body::Check(padding_to(len, &message).unwrap());
+    let sender = Sender { id: NodeId(7), heartbeat: heartbeat_state, max: Version(0) };
+    let mut message = Message { sender, exchange: 9, body: Body::ConnectivityCheck(Padding(0)) };
+    message.body = Body::ConnectivityCheck(padding_to(len, &message).unwrap());
     message
 }
 
@@ -43,7 +43,7 @@ fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rej
 fn response_reports_the_observed_address_and_the_wall_clock() {
     let mut node = start_requester_ann();
     let response = send_check(&mut node, time_at_second(5), 200).unwrap();
-    let Body::Seen(report) = response.body else { panic!("{response:?}") };
+    let Body::ConnectivityResponse(report) = response.body else { panic!("{response:?}") };
     assert_eq!(
         (report.from, report.clock, response.sender.id),
         (client_address(), WallClock(1_800_000_005_000), node.name().id())
@@ -77,12 +77,15 @@ fn response_matches_the_request_length_up_to_the_datagram_limit() {
 
 #[test]
 fn padding_reaches_the_target_length_or_one_byte_less() {
-    let unpadded = Message { body: Body::Check(Padding(0)), ..padded_check_message(100) };
+    let unpadded = Message { body: Body::ConnectivityCheck(Padding(0)), ..padded_check_message(100) };
     let min_len = encode_bare(&unpadded).len() + BARE_SAVED_BYTES;
     assert_eq!(padding_to(min_len - 1, &unpadded), None);
     assert_eq!(padding_to(min_len, &unpadded), Some(Padding(0)));
     for len in min_len + 3..min_len + 20_000 {
-        let padded = Message { body: Body::Check(padding_to(len, &unpadded).unwrap()), ..unpadded.clone() };
+        let padded = Message {
+            body: Body::ConnectivityCheck(padding_to(len, &unpadded).unwrap()),
+            ..unpadded.clone()
+        };
         let padded_len = encode_bare(&padded).len() + BARE_SAVED_BYTES;
         assert!(padded_len == len || padded_len + 1 == len, "{padded_len} for {len}");
     }

@@ -122,7 +122,7 @@ impl NodePair {
                 .unwrap(),
         ];
         let heartbeat_state = HeartbeatState { generation: owner.generation(), heartbeat };
-        let sender = Sender { id, head: heartbeat_state, max: replica.max_version() };
+        let sender = Sender { id, heartbeat: heartbeat_state, max: replica.max_version() };
         let message =
             Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
         let now = self.network.now();

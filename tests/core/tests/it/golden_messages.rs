@@ -11,7 +11,7 @@ use std::time::Duration;
 use expect_test::expect_file;
 use tidings_core::wire::{PROTOCOL_VERSION, Reader, WireError};
 use tidings_core::{
-    Ack, Body, CheckResponse, CompactDuration, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
+    Ack, Body, CompactDuration, ConnectivityResponse, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
     DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces, Generation,
     GenerationRefusal, Heartbeat, HeartbeatEntry, HeartbeatState, Introduction, JoinStatus, Key, Message,
     MessageCodec, Moment, NameHolder, NodeId, NodeName, Padding, Piece, ProcessId, Push, QueryId, ReplyPart,
@@ -53,7 +53,7 @@ fn heartbeat_entries() -> Vec<HeartbeatEntry> {
 
 fn failure_evidence() -> Evidence {
     Evidence {
-        head: heartbeat_entry("ann", 0, 100, 9_000),
+        heartbeat: heartbeat_entry("ann", 0, 100, 9_000),
         since: Duration::from_millis(4_000),
         until: Duration::from_millis(150),
         accusers: vec![(node_id("bob"), 2), (node_id("carl"), 130)],
@@ -62,7 +62,7 @@ fn failure_evidence() -> Evidence {
 
 fn refutation() -> Evidence {
     let since = Duration::ZERO;
-    Evidence { head: heartbeat_entry("bob", 0, 12, 1), since, until: since, accusers: vec![] }
+    Evidence { heartbeat: heartbeat_entry("bob", 0, 12, 1), since, until: since, accusers: vec![] }
 }
 
 fn sketch_cells() -> Vec<SketchCell> {
@@ -75,7 +75,7 @@ fn sketch_cells() -> Vec<SketchCell> {
 fn digest_window() -> DigestWindow {
     let mut digest_entries = vec![digest_entry("ann", 300), digest_entry("bob", 0)];
     digest_entries.sort_by_key(|entry| entry.id);
-    DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines: digest_entries }
+    DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), digest_entries: digest_entries }
 }
 
 fn node_introduction(name: &str, address: SocketAddr) -> Introduction {
@@ -147,7 +147,7 @@ fn death_certificate_delta() -> Delta {
         node_id("bob"),
         DeathCertificate {
             name: NodeName::new("bob").unwrap(),
-            head: heartbeat_state,
+            heartbeat: heartbeat_state,
             entered: forgotten_at,
             until: expires_at,
         },
@@ -178,35 +178,35 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
     let syn = |is_pull| Syn {
         is_pull,
         summary,
-        heads: heartbeats.clone(),
+        heartbeats: heartbeats.clone(),
         evidence: evidence_list.clone(),
-        lines: digest_entries.clone(),
-        marks: None,
+        digest_entries: digest_entries.clone(),
+        fingerprints: None,
         sketch: sketch_cells(),
         window: window.clone(),
         cookie,
-        share: quota,
+        write_quota: quota,
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
     let ack = Ack {
         summary,
-        heads: heartbeats.clone(),
-        beats: Some(ShortHeartbeats {
+        heartbeats: heartbeats.clone(),
+        short_heartbeats: Some(ShortHeartbeats {
             first: 300,
-            beats: vec![ShortHeartbeat {
+            short_heartbeats: vec![ShortHeartbeat {
                 round: 40_000,
                 age: CompactDuration::from_duration(Duration::from_millis(1_500)),
             }],
         }),
         evidence: evidence_list.clone(),
-        lines: digest_entries.clone(),
+        digest_entries: digest_entries.clone(),
         missing: Vec::new(),
         deltas: deltas.clone(),
-        large: large_entries.clone(),
-        has_much: true,
+        oversized: large_entries.clone(),
+        is_far_behind: true,
         cookie,
-        share: quota,
+        write_quota: quota,
         newcomer: None,
         outdated: Vec::new(),
         accepts_watch: false,
@@ -214,33 +214,34 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
     let join_status = Some(JoinStatus { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
         summary,
-        heads: heartbeats.clone(),
+        heartbeats: heartbeats.clone(),
         evidence: evidence_list.clone(),
-        lines: digest_entries.clone(),
+        digest_entries: digest_entries.clone(),
         window: window.clone(),
         deltas: deltas.clone(),
-        large: large_entries.clone(),
+        oversized: large_entries.clone(),
     };
     let rumor = Rumor {
         evidence: evidence_list.clone(),
-        lines: digest_entries.clone(),
+        digest_entries: digest_entries.clone(),
         deltas: deltas.clone(),
         wants_feedback: true,
         is_of_topics: false,
         crashed: None,
     };
-    let topic_rumor = Rumor { lines: digest_entries.clone(), is_of_topics: true, ..Rumor::default() };
+    let topic_rumor =
+        Rumor { digest_entries: digest_entries.clone(), is_of_topics: true, ..Rumor::default() };
     let offset = 900;
     let checksum = 0xdead_beef;
     let bytes = b"the middle".to_vec();
     let age = Duration::from_millis(1_500);
-    let piece = Piece { line: digest_entry("ann", 300), total: 70_000, checksum, age, offset, bytes };
+    let piece = Piece { digest_entry: digest_entry("ann", 300), total: 70_000, checksum, age, offset, bytes };
     let query = QueryId(0x0123_4567_89ab_cdef);
     let start = 0x0011_2233;
-    let fingerprints = Some(DigestFingerprints { is_whole: true, marks: vec![0x1234, 0xfedc] });
+    let fingerprints = Some(DigestFingerprints { is_whole: true, fingerprints: vec![0x1234, 0xfedc] });
     vec![
         ("syn", Body::Syn(syn(false))),
-        ("syn_marks", Body::Syn(Syn { marks: fingerprints, ..syn(false) })),
+        ("syn_marks", Body::Syn(Syn { fingerprints: fingerprints, ..syn(false) })),
         ("syn_unreachable", Body::Syn(Syn { unreachable: vec![0x1122_3344, 0, 1, 2], ..syn(false) })),
         ("syn_rejected", Body::Syn(Syn { rejected: large_entries.clone(), ..syn(false) })),
         ("pull", Body::Syn(syn(true))),
@@ -252,7 +253,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         ("unwatch", Body::Unwatch),
         ("ack_outdated", Body::Ack(Ack { outdated: large_entries.clone(), ..ack.clone() })),
         ("ack_missing", Body::Ack(Ack { missing: vec![0xfedc], ..ack })),
-        ("ack2", Body::Ack2(DeltaBatch { deltas, large: large_entries, has_much: true })),
+        ("ack2", Body::Ack2(DeltaBatch { deltas, oversized: large_entries, is_far_behind: true })),
         (
             "ack2_lives",
             Body::Ack2(DeltaBatch { deltas: vec![delta_with_lifetimes()], ..DeltaBatch::default() }),
@@ -272,31 +273,34 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
                 others: vec![ipv4_address(), ipv6_address()],
             }),
         ),
-        ("help", Body::Help(failure_evidence())),
-        ("report", Body::Report(refutation())),
+        ("help", Body::IndirectProbe(failure_evidence())),
+        ("report", Body::ProbeReport(refutation())),
         ("push", Body::Push(push)),
         ("rumor", Body::Rumor(rumor)),
         ("rumor_topics", Body::Rumor(topic_rumor)),
-        ("ask", Body::Ask(digest_entries.clone())),
-        ("fetch", Body::Fetch(Fetch { lines: digest_entries, window })),
+        ("ask", Body::RumorRequest(digest_entries.clone())),
+        ("fetch", Body::Fetch(Fetch { digest_entries: digest_entries, window })),
         (
             "fetch_pieces",
-            Body::FetchPieces(FetchPieces { line: digest_entry("ann", 300), offset, count: 16 }),
+            Body::FetchPieces(FetchPieces { digest_entry: digest_entry("ann", 300), offset, count: 16 }),
         ),
         ("piece", Body::Piece(piece)),
-        ("who", Body::Who(ProcessId(0x1122_3344_5566_7788))),
-        ("namesake_nobody", Body::Namesake(NameHolder::Nobody)),
-        ("namesake_me", Body::Namesake(NameHolder::Me(ProcessId(0x8877_6655_4433_2211)))),
-        ("namesake_replacement", Body::Namesake(NameHolder::Replacement(ProcessId(0x8877_6655_4433_2211)))),
-        ("namesake_at", Body::Namesake(NameHolder::At(ipv6_address()))),
-        ("namesake_gone", Body::Namesake(NameHolder::Gone(Some(ipv6_address())))),
-        ("namesake_forgotten", Body::Namesake(NameHolder::Gone(None))),
+        ("who", Body::NameQuery(ProcessId(0x1122_3344_5566_7788))),
+        ("namesake_nobody", Body::NameQueryResponse(NameHolder::Nobody)),
+        ("namesake_me", Body::NameQueryResponse(NameHolder::Me(ProcessId(0x8877_6655_4433_2211)))),
+        (
+            "namesake_replacement",
+            Body::NameQueryResponse(NameHolder::Replacement(ProcessId(0x8877_6655_4433_2211))),
+        ),
+        ("namesake_at", Body::NameQueryResponse(NameHolder::At(ipv6_address()))),
+        ("namesake_gone", Body::NameQueryResponse(NameHolder::Gone(Some(ipv6_address())))),
+        ("namesake_forgotten", Body::NameQueryResponse(NameHolder::Gone(None))),
         ("reply", Body::Reply(ReplyPart { query, start, offset: 300, bytes: b"an answer".to_vec() })),
         ("receipt", Body::Receipt(ReplyReceipt { query, start, through: 309 })),
-        ("check", Body::Check(Padding(20))),
+        ("check", Body::ConnectivityCheck(Padding(20))),
         (
             "seen",
-            Body::Seen(CheckResponse {
+            Body::ConnectivityResponse(ConnectivityResponse {
                 clock: WallClock(GENERATION),
                 from: ipv4_address(),
                 padding: Padding(3),
@@ -307,7 +311,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
 
 fn sample_messages() -> impl Iterator<Item = (&'static str, Message)> {
     let heartbeat_state = HeartbeatState { generation: Generation(GENERATION), heartbeat: Heartbeat(1_000) };
-    let sender = Sender { id: node_id("carl"), head: heartbeat_state, max: Version(9) };
+    let sender = Sender { id: node_id("carl"), heartbeat: heartbeat_state, max: Version(9) };
     sample_bodies()
         .into_iter()
         .map(move |(name, body)| (name, Message { sender, exchange: 0x0a0b_0c0d, body }))

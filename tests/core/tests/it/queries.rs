@@ -208,7 +208,7 @@ fn query_starts_immediately_and_is_never_saved() {
 fn message_from(sender_name: &str, exchange: u32, body: Body) -> Message {
     let heartbeat_state =
         HeartbeatState { generation: Generation(START_WALL_MILLIS), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: node_name(sender_name).id(), head: heartbeat_state, max: Version(1) };
+    let sender = Sender { id: node_name(sender_name).id(), heartbeat: heartbeat_state, max: Version(1) };
     Message { sender, exchange, body }
 }
 

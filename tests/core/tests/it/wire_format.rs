@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngAlgorithm;
 use tidings_core::wire::{FrameDecoder, WireError, decode_bare, encode_bare, frame};
 use tidings_core::{
-    Ack, Body, CheckResponse, CompactDuration, Config, Cookie, DeathCertificate, Delta, DeltaBatch,
+    Ack, Body, CompactDuration, Config, ConnectivityResponse, Cookie, DeathCertificate, Delta, DeltaBatch,
     DeltaSpan, DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces,
     Generation, GenerationRefusal, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity,
     Introduction, JoinStatus, Key, Message, MessageCodec, MessageSource, Mode, Moment, NameHolder, NodeId,
@@ -51,7 +51,7 @@ fn failure_evidence() -> impl Strategy<Value = Evidence> {
     let accusers = vec((any::<u64>().prop_map(NodeId), any::<u32>()), 0..20);
     (heartbeat_entry(), any::<[u32; 2]>(), accusers).prop_map(|(heartbeat, [since, until], accusers)| {
         Evidence {
-            head: heartbeat,
+            heartbeat: heartbeat,
             since: Duration::from_millis(since.into()),
             until: Duration::from_millis(until.into()),
             accusers,
@@ -68,7 +68,7 @@ fn digest_window() -> impl Strategy<Value = DigestWindow> {
     btree_map(any::<u64>(), (1..u64::MAX, any::<u64>()), 0..9).prop_map(|entries| DigestWindow {
         first: NodeId(entries.keys().next().copied().unwrap_or(3)),
         last: NodeId(entries.keys().next_back().copied().unwrap_or(4)),
-        lines: entries
+        digest_entries: entries
             .into_iter()
             .map(|(id, (generation, max))| DigestEntry {
                 id: NodeId(id),
@@ -110,7 +110,7 @@ fn death_certificate_delta() -> impl Strategy<Value = Delta> {
         let expires_at = Moment::from_micros(1_000 * remaining);
         Delta::forgotten(
             NodeId(owner),
-            DeathCertificate { name, head: heartbeat_state, entered: forgotten_at, until: expires_at },
+            DeathCertificate { name, heartbeat: heartbeat_state, entered: forgotten_at, until: expires_at },
         )
     })
 }
@@ -156,9 +156,12 @@ fn key_entries_delta() -> impl Strategy<Value = Delta> {
 fn connectivity_check_body() -> impl Strategy<Value = Body> {
     let padding = || (0..300_u16).prop_map(Padding);
     let response = (any::<u64>(), address(), padding());
-    let response =
-        response.prop_map(|(clock, from, padding)| CheckResponse { clock: WallClock(clock), from, padding });
-    prop_oneof![padding().prop_map(Body::Check), response.prop_map(Body::Seen)]
+    let response = response.prop_map(|(clock, from, padding)| ConnectivityResponse {
+        clock: WallClock(clock),
+        from,
+        padding,
+    });
+    prop_oneof![padding().prop_map(Body::ConnectivityCheck), response.prop_map(Body::ConnectivityResponse)]
 }
 
 fn digest_entries() -> impl Strategy<Value = Vec<DigestEntry>> {
@@ -187,7 +190,8 @@ fn unreachable_id_xor_sums() -> impl Strategy<Value = Vec<u32>> {
 fn syn_body() -> impl Strategy<Value = Body> {
     let fingerprints = option::of((any::<bool>(), vec(any::<u16>(), 0..9)));
     let fingerprints = fingerprints.prop_map(|fingerprints| {
-        fingerprints.map(|(is_whole, fingerprints)| DigestFingerprints { is_whole, marks: fingerprints })
+        fingerprints
+            .map(|(is_whole, fingerprints)| DigestFingerprints { is_whole, fingerprints: fingerprints })
     });
     let syn = (
         any::<bool>(),
@@ -213,14 +217,14 @@ fn syn_body() -> impl Strategy<Value = Body> {
             Body::Syn(Syn {
                 is_pull,
                 summary,
-                heads: heartbeats,
+                heartbeats: heartbeats,
                 evidence,
-                lines: entries,
-                marks: fingerprints,
+                digest_entries: entries,
+                fingerprints: fingerprints,
                 sketch,
                 window,
                 cookie,
-                share: quota,
+                write_quota: quota,
                 unreachable,
                 rejected,
             })
@@ -253,7 +257,8 @@ fn ack_body() -> impl Strategy<Value = Body> {
                 .to_be_bytes()
                 .map(|byte| ShortHeartbeat { round: u16::from(byte) << 7, age: CompactDuration(byte) })
                 .to_vec();
-            let short_heartbeats = heartbeats.is_empty().then_some(ShortHeartbeats { first: 3, beats });
+            let short_heartbeats =
+                heartbeats.is_empty().then_some(ShortHeartbeats { first: 3, short_heartbeats: beats });
             let join_status = match summary_hash % 3 {
                 0 => None,
                 1 => Some(JoinStatus { informed_ago: None }),
@@ -264,16 +269,16 @@ fn ack_body() -> impl Strategy<Value = Body> {
                 accepts_watch: summary_hash % 3 == 0,
                 outdated: if summary_hash % 2 == 0 { large_entries.clone() } else { Vec::new() },
                 summary,
-                heads: heartbeats,
-                beats: short_heartbeats,
+                heartbeats: heartbeats,
+                short_heartbeats: short_heartbeats,
                 evidence,
-                lines: entries,
+                digest_entries: entries,
                 missing,
                 deltas,
-                large: large_entries,
-                has_much,
+                oversized: large_entries,
+                is_far_behind: has_much,
                 cookie,
-                share: quota,
+                write_quota: quota,
                 newcomer: join_status,
             })
         },
@@ -284,16 +289,17 @@ fn ack_body() -> impl Strategy<Value = Body> {
 /// acknowledgement of such a reply.
 fn transfer_or_reply_body() -> impl Strategy<Value = Body> {
     let fetch = (digest_entries(), option::of(digest_window()));
-    let fetch = fetch.prop_map(|(entries, window)| Body::Fetch(Fetch { lines: entries, window }));
+    let fetch = fetch.prop_map(|(entries, window)| Body::Fetch(Fetch { digest_entries: entries, window }));
     let fetch_pieces = (digest_entry(), any::<u32>(), any::<u32>());
-    let fetch_pieces = fetch_pieces
-        .prop_map(|(entry, offset, count)| Body::FetchPieces(FetchPieces { line: entry, offset, count }));
+    let fetch_pieces = fetch_pieces.prop_map(|(entry, offset, count)| {
+        Body::FetchPieces(FetchPieces { digest_entry: entry, offset, count })
+    });
     let piece =
         (digest_entry(), any::<u32>(), 0..100_000_u64, 0..1_000_u32, 0..1_000_u32, vec(any::<u8>(), 1..40));
     let piece = piece.prop_map(|(entry, checksum, age, offset, remaining_bytes, bytes)| {
         let total = offset + u32::try_from(bytes.len()).unwrap() + remaining_bytes;
         let age = Duration::from_millis(age);
-        Body::Piece(Piece { line: entry, total, checksum, age, offset, bytes })
+        Body::Piece(Piece { digest_entry: entry, total, checksum, age, offset, bytes })
     });
     let reply = (any::<u64>(), any::<u32>(), 0..u32::MAX - 40, vec(any::<u8>(), 0..40));
     let reply = reply.prop_map(|(query, start, offset, bytes)| {
@@ -307,7 +313,7 @@ fn transfer_or_reply_body() -> impl Strategy<Value = Body> {
 
 /// Generates a message that asks which process uses a node name, or its response.
 fn name_check_body() -> impl Strategy<Value = Body> {
-    let who_body = any::<u64>().prop_map(|process_id| Body::Who(ProcessId(process_id)));
+    let who_body = any::<u64>().prop_map(|process_id| Body::NameQuery(ProcessId(process_id)));
     let name_holder = prop_oneof![
         any::<u64>().prop_map(|process_id| NameHolder::Me(ProcessId(process_id))),
         any::<u64>().prop_map(|process_id| NameHolder::Replacement(ProcessId(process_id))),
@@ -315,18 +321,20 @@ fn name_check_body() -> impl Strategy<Value = Body> {
         option::of(address()).prop_map(NameHolder::Gone),
         Just(NameHolder::Nobody),
     ];
-    prop_oneof![who_body, name_holder.prop_map(Body::Namesake)]
+    prop_oneof![who_body, name_holder.prop_map(Body::NameQueryResponse)]
 }
 
 fn message() -> impl Strategy<Value = Message> {
     let sender = (any::<u64>(), heartbeat_state(), any::<u64>());
     let sender = sender.prop_map(|(id, heartbeat_state, max)| Sender {
         id: NodeId(id),
-        head: heartbeat_state,
+        heartbeat: heartbeat_state,
         max: Version(max),
     });
     let ack2 = (vec(delta(), 0..4), digest_entries(), any::<bool>()).prop_map(
-        |(deltas, large_entries, has_much)| Body::Ack2(DeltaBatch { deltas, large: large_entries, has_much }),
+        |(deltas, large_entries, has_much)| {
+            Body::Ack2(DeltaBatch { deltas, oversized: large_entries, is_far_behind: has_much })
+        },
     );
     let push = (
         any::<u64>(),
@@ -340,25 +348,32 @@ fn message() -> impl Strategy<Value = Message> {
         push.prop_map(|(summary_hash, (heartbeats, evidence), entries, window, deltas, large_entries)| {
             Body::Push(Push {
                 summary: Summary(summary_hash),
-                heads: heartbeats,
+                heartbeats: heartbeats,
                 evidence,
-                lines: entries,
+                digest_entries: entries,
                 window,
                 deltas,
-                large: large_entries,
+                oversized: large_entries,
             })
         });
     let rumor = (vec(failure_evidence(), 0..3), digest_entries(), vec(delta(), 0..4), any::<(bool, bool)>());
     let rumor = rumor.prop_map(|(evidence, entries, deltas, (wants_feedback, is_of_topics))| {
         let crashed = entries.get(1).copied();
-        Body::Rumor(Rumor { evidence, lines: entries, deltas, wants_feedback, is_of_topics, crashed })
+        Body::Rumor(Rumor {
+            evidence,
+            digest_entries: entries,
+            deltas,
+            wants_feedback,
+            is_of_topics,
+            crashed,
+        })
     });
-    let rumors = prop_oneof![rumor, vec(digest_entry(), 1..9).prop_map(Body::Ask)];
+    let rumors = prop_oneof![rumor, vec(digest_entry(), 1..9).prop_map(Body::RumorRequest)];
     let refusal = (any::<u64>(), vec(address(), 0..4)).prop_map(|(clock, other_addresses)| {
         Body::Refusal(GenerationRefusal { clock: WallClock(clock), others: other_addresses })
     });
-    let help = failure_evidence().prop_map(Body::Help);
-    let report = failure_evidence().prop_map(Body::Report);
+    let help = failure_evidence().prop_map(Body::IndirectProbe);
+    let report = failure_evidence().prop_map(Body::ProbeReport);
     let other_bodies = prop_oneof![ack2, push, refusal, help, report, rumors, connectivity_check_body()];
     let bodies = prop_oneof![2 => syn_body(), 2 => ack_body(), 7 => other_bodies, 5 => transfer_or_reply_body(), 2 => name_check_body()];
     (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message { sender, exchange, body })
@@ -470,7 +485,7 @@ proptest! {
         let source = MessageSource::Datagram { from, len: 65_000 };
         let mut node = start_node(max_datagram_bytes, mode);
         let with_plausible_sender = |mut message: Message| {
-            message.sender.head = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
+            message.sender.heartbeat = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
             message.sender.max = Version(9);
             message
         };
@@ -578,7 +593,7 @@ fn unknown_sections_are_skipped() {
     let codec = MessageCodec::new("test");
     let sender = Sender {
         id: NodeId(1),
-        head: HeartbeatState { generation: Generation(2), heartbeat: Heartbeat(3) },
+        heartbeat: HeartbeatState { generation: Generation(2), heartbeat: Heartbeat(3) },
         max: Version(4),
     };
     let message = Message { sender, exchange: 5, body: Body::Ack2(DeltaBatch::default()) };

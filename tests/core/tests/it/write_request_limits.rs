@@ -68,7 +68,7 @@ pub(crate) fn replicate_with_byte_limit(
     let deltas =
         replica.build_delta(id, &introduction, known_revision, now.moment, max_bytes).into_iter().collect();
     let heartbeat_state = HeartbeatState { generation: source.generation(), heartbeat };
-    let sender = Sender { id, head: heartbeat_state, max: replica.max_version() };
+    let sender = Sender { id, heartbeat: heartbeat_state, max: replica.max_version() };
     let message =
         Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
     target.handle_message(now, MessageSource::Datagram { from: address, len: 100 }, message).unwrap();

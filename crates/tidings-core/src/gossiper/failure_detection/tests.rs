@@ -97,7 +97,7 @@ impl Observer {
     fn evidence(&self, peer: NodeId, reporters: &[NodeId], duration: Duration) -> Evidence {
         let head = self.node.cluster.endpoint(peer).unwrap().heartbeat_entry(peer, self.now.moment);
         let accusers = reporters.iter().map(|&reporter| (reporter, 8)).collect();
-        Evidence { head, since: duration, until: Duration::ZERO, accusers }
+        Evidence { heartbeat: head, since: duration, until: Duration::ZERO, accusers }
     }
 
     fn report(&mut self, peer: NodeId, reporters: &[NodeId], duration: Duration) {
@@ -151,6 +151,6 @@ impl Observer {
     fn broadcast(&mut self) -> Vec<(NodeId, bool)> {
         self.wait(millis(100));
         let evidence = self.detection().poll_evidence_broadcast();
-        evidence.iter().map(|evidence| (evidence.head.id, !evidence.accusers.is_empty())).collect()
+        evidence.iter().map(|evidence| (evidence.heartbeat.id, !evidence.accusers.is_empty())).collect()
     }
 }

@@ -198,8 +198,8 @@ impl Network {
 /// Replaces the deltas in `body` with their announcements. Returns whether anything is left to deliver.
 fn withhold_deltas(body: &mut Body) -> bool {
     let announce = |delta: Delta| crate::DigestEntry { max: delta.max, ..delta.digest_entry() };
-    if let Body::Ack(crate::Ack { lines, deltas, .. }) | Body::Rumor(crate::Rumor { lines, deltas, .. }) =
-        body
+    if let Body::Ack(crate::Ack { digest_entries: lines, deltas, .. })
+    | Body::Rumor(crate::Rumor { digest_entries: lines, deltas, .. }) = body
     {
         lines.extend(deltas.drain(..).map(announce));
     } else if let Body::Ack2(batch) = body {

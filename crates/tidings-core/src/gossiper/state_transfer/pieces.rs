@@ -40,10 +40,10 @@ impl Gossiper {
                 self.on_direct_contact(now, sender);
                 match *part {
                     TransferPart::Delta(delta) => {
-                        self.on_reassembled_delta(received, fetch, piece.line, delta);
+                        self.on_reassembled_delta(received, fetch, piece.digest_entry, delta);
                     }
                     TransferPart::Chunk(chunk) => {
-                        self.on_reassembled_chunk(received, fetch, piece.line, chunk);
+                        self.on_reassembled_chunk(received, fetch, piece.digest_entry, chunk);
                     }
                 }
             }

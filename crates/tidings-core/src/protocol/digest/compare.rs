@@ -74,8 +74,12 @@ pub(crate) fn infer_unlisted_differences(
 ) -> Option<Vec<DigestEntry>> {
     let entry_from_delta =
         |delta: &Delta| DigestEntry { id: delta.owner, generation: delta.generation, max: delta.max };
-    let ack_entries =
-        ack.lines.iter().chain(&ack.large).copied().chain(ack.deltas.iter().map(entry_from_delta));
+    let ack_entries = ack
+        .digest_entries
+        .iter()
+        .chain(&ack.oversized)
+        .copied()
+        .chain(ack.deltas.iter().map(entry_from_delta));
     let mut peer_digest = PeerDigest::new();
     for peer_entry in std::iter::once(*sender_entry).chain(ack_entries) {
         insert_if_absent(&mut peer_digest, peer_entry);
@@ -188,7 +192,7 @@ pub(super) fn compare_syn(
     let mut peer_lacks = Vec::new();
     let mut older_peer_lacks = Vec::new();
     let mut peer_digest = PeerDigest::new();
-    for peer_entry in std::iter::once(sender_entry).chain(&syn.lines) {
+    for peer_entry in std::iter::once(sender_entry).chain(&syn.digest_entries) {
         if insert_if_absent(&mut peer_digest, *peer_entry) {
             classify_digest_entry(cluster, peer_entry, &mut local_lacks, &mut peer_lacks);
         }
@@ -217,7 +221,7 @@ pub(super) fn compare_syn(
         peer_digest.insert(id, DigestEntry::unknown(id));
         older_peer_lacks.push(DigestEntry::unknown(id));
     }
-    let peer_fingerprints = syn.marks.as_ref();
+    let peer_fingerprints = syn.fingerprints.as_ref();
     let missing_fingerprints = match peer_fingerprints {
         Some(peer_fingerprints) => {
             fingerprints::compare_fingerprints(cluster, syn.summary, peer_fingerprints, &mut peer_digest)
@@ -260,7 +264,7 @@ fn compare_window(
     local_lacks: &mut Vec<DigestEntry>,
     peer_lacks: &mut Vec<DigestEntry>,
 ) -> Vec<NodeId> {
-    for peer_entry in &window.lines {
+    for peer_entry in &window.digest_entries {
         if insert_if_absent(peer_digest, *peer_entry) {
             classify_digest_entry(cluster, peer_entry, local_lacks, peer_lacks);
         }

@@ -84,7 +84,10 @@ pub(super) fn recent_change_fingerprints(
         .filter(|change| change.is_new_owner())
         .map(|change| fingerprint(&cluster.digest_entry(change.id), summary))
         .collect();
-    Some(DigestFingerprints { is_whole: recent_changes.len() <= max_fingerprints, marks: fingerprints })
+    Some(DigestFingerprints {
+        is_whole: recent_changes.len() <= max_fingerprints,
+        fingerprints: fingerprints,
+    })
 }
 
 /// Compares a peer's fingerprints (two-byte hashes of digest entries) with this node's recent changes, and
@@ -96,11 +99,11 @@ pub(super) fn compare_fingerprints(
     peer_fingerprints: &DigestFingerprints,
     peer_digest: &mut PeerDigest,
 ) -> Vec<u16> {
-    let mut unmatched: BTreeSet<u16> = peer_fingerprints.marks.iter().copied().collect();
+    let mut unmatched: BTreeSet<u16> = peer_fingerprints.fingerprints.iter().copied().collect();
     // If the peer's list was truncated, an older change may be absent only for lack of space, so assume that
     // the peer has it.
     let covered_count =
-        if peer_fingerprints.is_whole { usize::MAX } else { peer_fingerprints.marks.len() / 2 };
+        if peer_fingerprints.is_whole { usize::MAX } else { peer_fingerprints.fingerprints.len() / 2 };
     for (index, change) in cluster.recent_changes().newest_first().enumerate() {
         let digest_entry = cluster.digest_entry(change.id);
         let is_matched = unmatched.remove(&fingerprint(&digest_entry, summary));

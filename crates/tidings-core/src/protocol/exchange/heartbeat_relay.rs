@@ -50,7 +50,7 @@ impl HeartbeatRelay<'_> {
             return;
         }
         let count = digest::max_short_heartbeats(piggyback, max_bytes);
-        if count > self.config.heads {
+        if count > self.config.heartbeats {
             if let Some(replaced) = &piggyback.short_heartbeats {
                 *self.short_heartbeat_cursor = replaced.first as usize;
             }
@@ -78,7 +78,7 @@ impl HeartbeatRelay<'_> {
         };
         let short_heartbeats: Vec<_> = selected_nodes.map(to_short_heartbeat).collect();
         *self.short_heartbeat_cursor = start_index + short_heartbeats.len();
-        Some(ShortHeartbeats { first: u32::try_from(start_index).ok()?, beats: short_heartbeats })
+        Some(ShortHeartbeats { first: u32::try_from(start_index).ok()?, short_heartbeats: short_heartbeats })
     }
 
     /// Reconstructs a full heartbeat from a short one. `node_index` is the node's position in order of id, so
@@ -116,7 +116,7 @@ impl HeartbeatRelay<'_> {
         let heartbeat_entry_of = |id: NodeId| Some(self.cluster.endpoint(id)?.heartbeat_entry(id, now));
         let live_to_send = max_live.min(live_ids.len());
         let refutations = self.detector.troubled.refuted();
-        let refuted_to_send = refutations.len().min(self.config.heads);
+        let refuted_to_send = refutations.len().min(self.config.heartbeats);
         let mut heartbeats = Vec::with_capacity(live_to_send + refuted_to_send);
         let refuted_offset = *self.heartbeat_cursor % refutations.len().max(1);
         let refuted_ids = refutations.iter().cycle().skip(refuted_offset).take(refuted_to_send).copied();

@@ -127,7 +127,7 @@ impl<'a> DetectionRules<'a> {
 
     /// Returns whether each round brings the latest heartbeats that its partner has of all live nodes.
     pub(super) fn do_responses_carry_all_heartbeats(&self) -> bool {
-        self.config.mode != Mode::Push && self.cluster.live_members().len() <= self.config.heads
+        self.config.mode != Mode::Push && self.cluster.live_members().len() <= self.config.heartbeats
     }
 
     /// Returns the peer that this node should probe in place of a random one, because its heartbeats are overdue.
@@ -280,7 +280,7 @@ impl<'a> DetectionRules<'a> {
 
 /// Returns the maximum rate at which responses deliver heartbeats, per 256 rounds.
 pub(super) fn max_heartbeat_rate(config: &Config) -> u32 {
-    256 * u32::try_from(config.fanout * config.heads).unwrap_or(u32::MAX)
+    256 * u32::try_from(config.fanout * config.heartbeats).unwrap_or(u32::MAX)
 }
 
 /// Returns the lower bound for the estimated heartbeat rate, per 256 rounds. Without a bound, a node that

@@ -71,7 +71,7 @@ impl FailureDetection<'_> {
             self.detector.indirect_probes_left.min(u32::try_from(helpers.len()).unwrap_or(u32::MAX));
         self.detector.indirect_probes_left -= request_count;
         for helper in helpers.into_iter().take(request_count as usize) {
-            self.send_to_member(helper, Body::Help(evidence.clone()));
+            self.send_to_member(helper, Body::IndirectProbe(evidence.clone()));
         }
     }
 
@@ -81,8 +81,9 @@ impl FailureDetection<'_> {
         let Some(head) = self.rules().newest_heartbeat(id) else { return };
         let partners = self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
         if let Some(&helper) = self.rng.pick(&partners) {
-            let evidence = Evidence { head, since: head.age, until: head.age, accusers: Vec::new() };
-            self.send_to_member(helper, Body::Help(evidence));
+            let evidence =
+                Evidence { heartbeat: head, since: head.age, until: head.age, accusers: Vec::new() };
+            self.send_to_member(helper, Body::IndirectProbe(evidence));
         }
     }
 
@@ -115,12 +116,12 @@ impl FailureDetection<'_> {
     /// whether the request needs no probe, which is also the case for an unknown suspect.
     pub(crate) fn try_answer_without_probing(&mut self, requester: NodeId, evidence: &Evidence) -> bool {
         let now = self.now.moment;
-        let id = evidence.head.id;
+        let id = evidence.heartbeat.id;
         let is_gone = match self.cluster.member_state(id) {
             Some(MemberState::Unreachable) => true,
             // The requester may never learn of the departure, for example if it rejects the suspect's updates.
             Some(MemberState::Departed) => {
-                self.cluster.digest_entry(id).generation >= evidence.head.generation
+                self.cluster.digest_entry(id).generation >= evidence.heartbeat.generation
             }
             Some(MemberState::Live) | None => false,
         };
@@ -138,11 +139,13 @@ impl FailureDetection<'_> {
             return true;
         }
         let certificate = self.cluster.death_certificates().get(id);
-        if certificate.is_some_and(|stored| stored.certificate.head.generation >= evidence.head.generation) {
+        if certificate
+            .is_some_and(|stored| stored.certificate.heartbeat.generation >= evidence.heartbeat.generation)
+        {
             // The requester was away while this node reached its verdict and then forgot the suspect.
             let accusers = vec![(self.cluster.local_id(), MAX_REPORTED_FAILURES)];
             let report = Evidence { until: evidence.since, accusers, ..evidence.clone() };
-            self.send_to_member(requester, Body::Report(report));
+            self.send_to_member(requester, Body::ProbeReport(report));
             return true;
         }
         let Some(history) = self.heartbeat_history_mut(id) else { return true };
@@ -227,7 +230,7 @@ impl FailureDetection<'_> {
     /// suspected node. If the suspected node is this node, queues a refutation instead. The caller must
     /// already have applied the heartbeat in `evidence`.
     pub(crate) fn merge_evidence(&mut self, evidence: &Evidence) {
-        let Evidence { head, since, until, accusers: reports } = evidence;
+        let Evidence { heartbeat: head, since, until, accusers: reports } = evidence;
         let now = self.now.moment;
         let id = head.id;
         if id == self.cluster.local_id() {
@@ -385,7 +388,12 @@ impl FailureDetection<'_> {
                 reported_suspicion.map_or(evidence_age, |suspicion| now.since(suspicion.latest_failure_at));
             self.send_to_member(
                 recipient,
-                Body::Report(Evidence { head: heartbeat, since: evidence_age, until, accusers: reports }),
+                Body::ProbeReport(Evidence {
+                    heartbeat: heartbeat,
+                    since: evidence_age,
+                    until,
+                    accusers: reports,
+                }),
             );
         }
     }
@@ -453,7 +461,7 @@ impl DetectionRules<'_> {
         }
         let since = self.now.since(suspicion.first_failure_at);
         let until = self.now.since(suspicion.latest_failure_at);
-        Some(Evidence { head: endpoint.heartbeat_entry(id, self.now), since, until, accusers: reports })
+        Some(Evidence { heartbeat: endpoint.heartbeat_entry(id, self.now), since, until, accusers: reports })
     }
 
     /// Returns reports of failed probes for the nodes that are unreachable here, but that the sender of a SYN
@@ -489,7 +497,7 @@ impl DetectionRules<'_> {
         let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
         let age = self.now.since(verdict_at);
         Some(Evidence {
-            head: heartbeat,
+            heartbeat: heartbeat,
             since: age,
             until: age,
             accusers: vec![(self.cluster.local_id(), 2)],
@@ -501,6 +509,6 @@ impl DetectionRules<'_> {
     pub(super) fn build_refutation(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
         let heartbeat = self.newest_heartbeat(id)?;
         let age = self.now.since(alive_at);
-        Some(Evidence { head: heartbeat, since: age, until: age, accusers: Vec::new() })
+        Some(Evidence { heartbeat: heartbeat, since: age, until: age, accusers: Vec::new() })
     }
 }

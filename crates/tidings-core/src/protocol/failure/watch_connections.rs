@@ -40,7 +40,7 @@ pub(crate) struct Incarnation {
 
 impl Incarnation {
     fn of_sender(sender: Sender) -> Self {
-        Self { id: sender.id, generation: sender.head.generation }
+        Self { id: sender.id, generation: sender.heartbeat.generation }
     }
 
     /// Returns whether the node is live, and this is its newest known incarnation.

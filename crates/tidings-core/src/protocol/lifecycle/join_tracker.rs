@@ -55,7 +55,7 @@ impl JoinTracker<'_> {
         if self.join_progress.has_joined() {
             return false;
         }
-        let source = (sender.id, sender.head.generation);
+        let source = (sender.id, sender.heartbeat.generation);
         let was_founding = self.join_progress.is_founding();
         let is_enough_to_join = if let Some(join_status) = ack.newcomer {
             self.join_progress.on_unjoined_peer_answer(
@@ -84,9 +84,9 @@ impl JoinTracker<'_> {
             let delta_entries =
                 ack.deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() });
             let listed_entries = ack
-                .lines
+                .digest_entries
                 .iter()
-                .chain(&ack.large)
+                .chain(&ack.oversized)
                 .copied()
                 .chain(delta_entries)
                 .chain([sender_digest_entry(sender)]);
@@ -122,7 +122,7 @@ impl JoinTracker<'_> {
     /// Records that `sender` has finished its response on `stream`. If that was the whole state of a
     /// suitable peer, no join target remains.
     pub(crate) fn on_stream_complete(&mut self, stream: &OutboundStream, sender: Sender) {
-        if stream.sync_peer == Some((sender.id, sender.head.generation))
+        if stream.sync_peer == Some((sender.id, sender.heartbeat.generation))
             && self.join_progress.sync_started_at().is_some_and(|started_at| started_at <= stream.opened_at)
         {
             self.needs.clear_join_targets();

@@ -99,11 +99,11 @@ impl LeaveHandler<'_> {
         let lacks_no_departure = exchange.lists_all_recent_departures
             && size::has_all_digest_entries(ack, self.config.datagram)
             && ack.cookie.is_none()
-            && !ack.lines.iter().any(is_departed_owner);
+            && !ack.digest_entries.iter().any(is_departed_owner);
         let holds_departures = ack.summary == self.cluster.summary() || lacks_no_departure;
         let is_confirmed = !predates_departure && is_sender_staying && holds_departures;
         let held_version = ack
-            .lines
+            .digest_entries
             .iter()
             .find(|digest_entry| digest_entry.id == self.cluster.local_id())
             .map_or(exchange.own_max_version, |digest_entry| digest_entry.max);
@@ -117,12 +117,13 @@ impl LeaveHandler<'_> {
     /// departed node, the ACK cannot show whether the peer knows of that node's departure.
     pub(crate) fn lists_recent_departures(&self, syn: &Syn) -> bool {
         let has_fingerprint = |change: &RecentChange| {
-            change.is_new_owner() && syn.marks.as_ref().is_some_and(|fingerprints| fingerprints.is_whole)
+            change.is_new_owner()
+                && syn.fingerprints.as_ref().is_some_and(|fingerprints| fingerprints.is_whole)
         };
         let is_listed = |change: &RecentChange| {
             change.id == self.cluster.local_id()
                 || has_fingerprint(change)
-                || syn.lines.iter().any(|digest_entry| digest_entry.id == change.id)
+                || syn.digest_entries.iter().any(|digest_entry| digest_entry.id == change.id)
         };
         self.leave_state.is_some() && self.recent_departures().all(is_listed)
     }

@@ -60,7 +60,7 @@ impl NameChecker<'_> {
 
     fn send_name_query(&mut self, (exchange_id, address): NameQuery) {
         let process_id = self.name_check.process_id();
-        self.outbox.send_datagram(self.cluster, address, exchange_id, Body::Who(process_id));
+        self.outbox.send_datagram(self.cluster, address, exchange_id, Body::NameQuery(process_id));
     }
 
     /// Asks `address` who holds this node's name, subject to a rate limit. Call it when another process has
@@ -102,7 +102,7 @@ impl NameChecker<'_> {
         if !self.address_validator.try_charge_rate_limit(from, 4, now.moment) {
             return Err(RejectedMessageError::Flood);
         }
-        if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
+        if !counter_plausibility::are_counters_plausible(now.wall, sender.heartbeat, sender.max) {
             return Err(RejectedMessageError::Unbelievable);
         }
         let name_holder = if sender.id != self.cluster.local_id() {
@@ -117,15 +117,15 @@ impl NameChecker<'_> {
         } else {
             // The other process may be the one that keeps the name, and may have no other way to say so. A
             // heartbeat of zero means that it has not started yet and is only checking the name.
-            if sender.head.heartbeat > Heartbeat(0) {
+            if sender.heartbeat.heartbeat > Heartbeat(0) {
                 self.query_name_holder(now, from);
             }
             self.name_check
-                .answer_query(self.cluster.own_endpoint().heartbeat_state(), (sender.head, process_id))
+                .answer_query(self.cluster.own_endpoint().heartbeat_state(), (sender.heartbeat, process_id))
         };
         self.record_name_claim(received, process_id);
         if self.owner.is_generation_durable {
-            self.outbox.send_datagram(self.cluster, from, exchange_id, Body::Namesake(name_holder));
+            self.outbox.send_datagram(self.cluster, from, exchange_id, Body::NameQueryResponse(name_holder));
         }
         Ok(())
     }
@@ -134,7 +134,8 @@ impl NameChecker<'_> {
     fn record_name_claim(&mut self, received: &DatagramMetadata, process_id: ProcessId) {
         let &DatagramMetadata { now, source_address: claimant, sender, .. } = received;
         // Diagnostic tools send name queries too, in generation 1.
-        let is_starting = sender.head.heartbeat == Heartbeat(0) && sender.head.generation > Generation(1);
+        let is_starting =
+            sender.heartbeat.heartbeat == Heartbeat(0) && sender.heartbeat.generation > Generation(1);
         if let Some(holder) = self.cluster.endpoint(sender.id).filter(|holder| holder.address() != claimant)
             && is_starting
         {
@@ -164,7 +165,7 @@ impl NameChecker<'_> {
         name_holder: NameHolder,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
-        if !counter_plausibility::are_counters_plausible(now.wall, sender.head, sender.max) {
+        if !counter_plausibility::are_counters_plausible(now.wall, sender.heartbeat, sender.max) {
             return Err(RejectedMessageError::Unbelievable);
         }
         let had_acquired_name = self.name_check.has_acquired_name();
@@ -173,7 +174,7 @@ impl NameChecker<'_> {
             heartbeat_state: self.cluster.own_endpoint().heartbeat_state(),
             address: self.cluster.own_endpoint().address(),
         };
-        let responder = NameResponder { has_same_name, heartbeat_state: sender.head, address: from };
+        let responder = NameResponder { has_same_name, heartbeat_state: sender.heartbeat, address: from };
         let outcome = self.name_check.on_response(
             self.rng,
             exchange_id,

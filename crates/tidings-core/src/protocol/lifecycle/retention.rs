@@ -57,7 +57,7 @@ impl RetentionRules<'_> {
             if planted!(BackdatesDeathCertificate) { now - self.death_certificate_lifetime() } else { now };
         Some(DeathCertificate {
             name,
-            head: heartbeat_state,
+            heartbeat: heartbeat_state,
             entered: issued_at,
             until: now + self.death_certificate_lifetime(),
         })

@@ -23,7 +23,7 @@ impl AddressTracker<'_> {
     /// address. A sender from an earlier incarnation is ignored, because it is an old process that will soon
     /// stop.
     pub(crate) fn record_source_address(&mut self, sender: Sender, from: SocketAddr) {
-        let Sender { id, head: heartbeat_state, .. } = sender;
+        let Sender { id, heartbeat: heartbeat_state, .. } = sender;
         let generation = heartbeat_state.generation;
         if self.cluster.endpoint(id).is_none_or(|endpoint| endpoint.generation() > generation) {
             return;

@@ -220,7 +220,7 @@ impl PathMtus {
             return None;
         }
         let path = self.0.entry(peer.id).or_default();
-        let generation = peer.head.generation;
+        let generation = peer.heartbeat.generation;
         if path.generation != generation {
             *path = PathMtuState { generation, reduced_mtu: path.reduced_mtu, ..PathMtuState::default() };
         }
@@ -281,10 +281,10 @@ impl PathMtus {
         let Some(path) = self.path_to(peer) else { return false };
         let previous_request = path
             .piece_requests
-            .extract_if(.., |request| request.digest_entry.id == new_request.line.id)
+            .extract_if(.., |request| request.digest_entry.id == new_request.digest_entry.id)
             .next();
         let repeated_request = previous_request.filter(|request| {
-            (request.digest_entry, request.offset) == (new_request.line, new_request.offset)
+            (request.digest_entry, request.offset) == (new_request.digest_entry, new_request.offset)
         });
         let mut losses = LossSeries::default();
         if let Some(request) = repeated_request {
@@ -298,7 +298,7 @@ impl PathMtus {
             path.piece_requests.remove(0);
         }
         path.piece_requests.push(TrackedPieceRequest {
-            digest_entry: new_request.line,
+            digest_entry: new_request.digest_entry,
             offset: new_request.offset,
             response: Transmission { sent_at: now, last_reached_at: path.last_reached_at },
             losses,

@@ -322,7 +322,9 @@ impl RumorHandler<'_> {
         let other_owners =
             digest_entries.into_iter().filter(|digest_entry| digest_entry.id != self.cluster.local_id());
         Rumor {
-            lines: other_owners.map(|digest_entry| self.cluster.digest_entry(digest_entry.id)).collect(),
+            digest_entries: other_owners
+                .map(|digest_entry| self.cluster.digest_entry(digest_entry.id))
+                .collect(),
             ..Rumor::default()
         }
     }
@@ -391,7 +393,8 @@ impl RumorHandler<'_> {
         }
         rumor.is_of_topics = class == RumorClass::Topics;
         let Some(address) = self.routes.sendable_address(to) else { return };
-        let digest_bytes: usize = rumor.lines.iter().chain(&rumor.crashed).map(size::digest_entry_len).sum();
+        let digest_bytes: usize =
+            rumor.digest_entries.iter().chain(&rumor.crashed).map(size::digest_entry_len).sum();
         let delta_bytes: usize = rumor.deltas.iter().map(size::delta_len).sum();
         let evidence_bytes: usize = rumor.evidence.iter().map(size::evidence_len).sum();
         self.rumors
@@ -486,7 +489,7 @@ impl RumorHandler<'_> {
                 self.cluster,
                 offerer.address,
                 offerer.offer_token,
-                Body::Ask(digest_entries),
+                Body::RumorRequest(digest_entries),
             );
         }
     }

@@ -121,7 +121,7 @@ impl PartialDelta {
         PieceRequest {
             peer_address: self.peer_address,
             exchange_id: self.exchange_id,
-            message_body: FetchPieces { line: self.digest_entry, offset, count },
+            message_body: FetchPieces { digest_entry: self.digest_entry, offset, count },
             transfer: self.request.clone(),
         }
     }
@@ -172,7 +172,7 @@ impl DeltaReassembler {
     pub(crate) fn find_fetch(&self, from: SocketAddr, exchange_id: u32, piece: &Piece) -> Option<FetchId> {
         self.partial_deltas.iter().find_map(|(&fetch, partial)| {
             let request = (partial.peer_address, partial.exchange_id, partial.digest_entry);
-            (request == (from, exchange_id, piece.line)).then_some(fetch)
+            (request == (from, exchange_id, piece.digest_entry)).then_some(fetch)
         })
     }
 
@@ -219,7 +219,7 @@ impl DeltaReassembler {
         now: Moment,
         timeout: Duration,
     ) -> ReassemblyOutcome {
-        let owner = piece.line.id;
+        let owner = piece.digest_entry.id;
         let Some(partial) = self.partial_deltas.get_mut(&fetch) else {
             return ReassemblyOutcome::Unsolicited;
         };
@@ -348,7 +348,7 @@ impl EncodedDeltaCache {
         build_part: impl FnOnce() -> Option<TransferPart>,
     ) -> Vec<Piece> {
         self.expire(now);
-        let digest_entry = request.line;
+        let digest_entry = request.digest_entry;
         let cached =
             self.0.take(|cached| cached.digest_entry == digest_entry && cached.chunks.as_ref() == chunks);
         let encode = || {
@@ -380,7 +380,7 @@ impl EncodedDelta {
         let requested_bytes = self.encoded_bytes.get(request.offset as usize..).unwrap_or_default();
         let age = now.since(self.encoded_at);
         let build_piece = |(offset, bytes): (u32, &[u8])| Piece {
-            line: self.digest_entry,
+            digest_entry: self.digest_entry,
             total,
             checksum: self.checksum,
             age,

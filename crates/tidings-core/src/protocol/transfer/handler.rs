@@ -75,7 +75,8 @@ impl TransferHandler<'_> {
         };
         let cursors = self.streams.shadows.cursors().filter(is_wanted).cloned().collect();
         let request = self.transfer_request(fetch.id, cursors, is_refetch);
-        let mut envelope = self.build_request(0, Body::Fetch(Fetch { lines, window }), request);
+        let mut envelope =
+            self.build_request(0, Body::Fetch(Fetch { digest_entries: lines, window }), request);
         envelope.accepts_compression = self.allows_compression;
         self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
     }

@@ -91,9 +91,9 @@ pub(crate) fn presume_unreachable(delta: &mut Delta) {
 /// Gives the introduction in `delta` the heartbeat of `sender`, whose message has just arrived. Returns `false`,
 /// and changes nothing, unless `sender` is the incarnation that the delta introduces.
 pub(crate) fn refresh_heartbeat(delta: &mut Delta, sender: Sender) -> bool {
-    let is_owner = (delta.owner, delta.generation) == (sender.id, sender.head.generation);
+    let is_owner = (delta.owner, delta.generation) == (sender.id, sender.heartbeat.generation);
     let Some(introduction) = delta.introduction.as_mut().filter(|_| is_owner) else { return false };
-    introduction.heartbeat = introduction.heartbeat.max(sender.head.heartbeat);
+    introduction.heartbeat = introduction.heartbeat.max(sender.heartbeat.heartbeat);
     introduction.age = Duration::ZERO;
     introduction.is_unreachable = false;
     true

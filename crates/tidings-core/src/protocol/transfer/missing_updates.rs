@@ -140,10 +140,10 @@ impl MissingUpdates<'_> {
             delta.through < delta.max
                 && self.needs.is_rejected_locally(delta.owner)
                 && self.cluster.endpoint(delta.owner).is_some()
-                && ack.large.iter().all(|large_entry| large_entry.id != delta.owner)
+                && ack.oversized.iter().all(|large_entry| large_entry.id != delta.owner)
         };
         let rejected_deltas = ack.deltas.iter().filter(is_rejected);
-        ack.large
+        ack.oversized
             .iter()
             .copied()
             .chain(rejected_deltas.map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() }))

@@ -54,8 +54,12 @@ impl FetchServer<'_> {
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
     /// is no evidence that its sender is running.
     pub(crate) fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, envelope: &Envelope) {
-        let peer_lacks =
-            digest::find_outdated_peer_entries(self.cluster, &fetch.lines, fetch.window.as_ref(), self.rng);
+        let peer_lacks = digest::find_outdated_peer_entries(
+            self.cluster,
+            &fetch.digest_entries,
+            fetch.window.as_ref(),
+            self.rng,
+        );
         if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
             inbound.response = Some(PendingResponse {
                 peer: envelope.message.sender.id,
@@ -207,7 +211,7 @@ impl FetchServer<'_> {
             return Err(RejectedMessageError::Unproved);
         }
         if fetch.offset == 0
-            && let Some(wait) = self.admit_upload(now, sender.id, &fetch.line, request)
+            && let Some(wait) = self.admit_upload(now, sender.id, &fetch.digest_entry, request)
         {
             self.outbox.send_transfer_section(self.cluster, from, wait);
             return Ok(());
@@ -227,7 +231,7 @@ impl FetchServer<'_> {
         let mut cache = std::mem::take(&mut self.streams.encoded_deltas);
         let chunks = request.map(|request| &request.chunks);
         let pieces = cache.requested_pieces(fetch, chunks, max_piece_bytes, now.moment, || {
-            self.next_piecewise_part(now, &fetch.line, request)
+            self.next_piecewise_part(now, &fetch.digest_entry, request)
         });
         self.streams.encoded_deltas = cache;
         for piece in pieces {

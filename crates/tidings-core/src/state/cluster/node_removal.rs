@@ -49,12 +49,12 @@ impl Cluster {
         let received = received.to_local_time(now);
         if let Some(stored) = self.death_certificates.get(id) {
             let merged = stored.certificate.merged(&received);
-            let is_refuted = stored.is_refuted && merged.head == stored.certificate.head;
+            let is_refuted = stored.is_refuted && merged.heartbeat == stored.certificate.heartbeat;
             if merged == stored.certificate {
                 return MergeResult::Unchanged;
             }
             let old_entry = self.digest_entry(id);
-            let has_higher_heartbeat = merged.head > stored.certificate.head;
+            let has_higher_heartbeat = merged.heartbeat > stored.certificate.heartbeat;
             self.death_certificates.insert(id, merged, is_refuted, now);
             self.update_summary_and_sketch(&old_entry);
             if has_higher_heartbeat {
@@ -79,7 +79,7 @@ impl Cluster {
                     .map(EndpointState::heartbeat_for_death_certificate)
                     .filter(|_| !planted!(BackdatesDeathCertificate));
                 MergeResult::DeathCertificateReceived(DeathCertificate {
-                    head: received.head.max(known_heartbeat.unwrap_or_default()),
+                    heartbeat: received.heartbeat.max(known_heartbeat.unwrap_or_default()),
                     ..received
                 })
             }
@@ -118,7 +118,7 @@ impl Cluster {
         let covers_heartbeat = |stored: &StoredDeathCertificate| {
             let StoredDeathCertificate { certificate, is_refuted, .. } = stored;
             if *is_refuted {
-                heartbeat <= certificate.head
+                heartbeat <= certificate.heartbeat
             } else {
                 certificate.covers_heartbeat(heartbeat, authored_at)
             }
@@ -181,7 +181,7 @@ impl Cluster {
                 _ => Ordering::Less,
             });
         };
-        let local_heartbeat = certificate.head;
+        let local_heartbeat = certificate.heartbeat;
         Some(match (peer_entry.known_revision(), peer_heartbeat) {
             (None, _) if *is_gossiped => Ordering::Greater,
             (None, _) => Ordering::Equal,
@@ -259,7 +259,7 @@ mod tests {
         for member_state in [MemberState::Unreachable, MemberState::Departed] {
             let mut ann = cluster_with_peer_in_state(member_state);
             assert!(
-                matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::DeathCertificateReceived(certificate) if certificate.head == heartbeat_state(1, 1))
+                matches!(apply_at_time_zero(&mut ann, &delta), MergeResult::DeathCertificateReceived(certificate) if certificate.heartbeat == heartbeat_state(1, 1))
             );
             let outdated = death_certificate_delta("bob", heartbeat_state(1, 0), 9, 100);
             assert!(

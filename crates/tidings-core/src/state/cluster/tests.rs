@@ -78,7 +78,7 @@ pub(super) fn death_certificate_delta(
         name.id(),
         DeathCertificate {
             name,
-            head: heartbeat,
+            heartbeat: heartbeat,
             entered: at_second(-age_seconds),
             until: at_second(remaining_seconds),
         },
@@ -155,7 +155,7 @@ fn summary_and_sketch_track_every_kind_of_change() {
     assert_summary_and_sketch_current(&ann);
     let certificate = || DeathCertificate {
         name: NodeName::new("bob").unwrap(),
-        head: heartbeat_state(2, 7),
+        heartbeat: heartbeat_state(2, 7),
         entered: at_second(0),
         until: at_second(100),
     };
@@ -224,7 +224,7 @@ fn every_change_invalidates_the_content_hash() {
             let expires_at = at_second(99);
             let certificate = DeathCertificate {
                 name,
-                head: heartbeat_state(1, 5),
+                heartbeat: heartbeat_state(1, 5),
                 entered: at_second(5),
                 until: expires_at,
             };

@@ -21,7 +21,7 @@ fn revision(name: &str) -> DigestEntry {
 fn envelope(body: NoticeBody) -> Envelope {
     let DigestEntry { id, generation, .. } = revision("carl");
     let sender =
-        Sender { id, head: HeartbeatState { generation, heartbeat: Heartbeat(1_000) }, max: Version(9) };
+        Sender { id, heartbeat: HeartbeatState { generation, heartbeat: Heartbeat(1_000) }, max: Version(9) };
     let message = Message { sender, exchange: 0x0a0b_0c0d, body: Body::Ack2(DeltaBatch::default()) };
     Envelope {
         health_notice: Some(HealthNotice { echo: 0x0102_0304, body: Box::new(body) }),

@@ -31,7 +31,7 @@ fn chunks(value: &str) -> [DeltaChunk; 2] {
 
 fn envelope(body: Body, section: TransferSection) -> Envelope {
     let head = HeartbeatState { generation: GENERATION, heartbeat: Heartbeat(1_000) };
-    let sender = Sender { id: NodeName::new("carl").unwrap().id(), head, max: Version(9) };
+    let sender = Sender { id: NodeName::new("carl").unwrap().id(), heartbeat: head, max: Version(9) };
     Envelope { transfer: Some(Box::new(section)), ..Message { sender, exchange: 0, body }.into() }
 }
 
@@ -50,8 +50,8 @@ fn requests(cursor_count: usize) -> [Envelope; 2] {
     let chunks = ChunkRequest { wants_whole_deltas: true, cursors: vec![cursor; cursor_count] };
     let section = TransferSection::Request(TransferRequest { fetch: FETCH, chunks });
     [
-        Body::Fetch(Fetch { lines: vec![line], window: None }),
-        Body::FetchPieces(FetchPieces { line, offset: 0, count: 2 }),
+        Body::Fetch(Fetch { digest_entries: vec![line], window: None }),
+        Body::FetchPieces(FetchPieces { digest_entry: line, offset: 0, count: 2 }),
     ]
     .map(|body| envelope(body, section.clone()))
 }

@@ -234,7 +234,7 @@ fn inject_crash_report(sim: &mut Simulation, reporter: NodeIndex, recipient: Nod
     let crashed = Some(DigestEntry { id: sim.id(accused), generation, max: Version(0) });
     let core = sim.core(reporter);
     let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-    let sender = Sender { id: sim.id(reporter), head, max: core.own_version() };
+    let sender = Sender { id: sim.id(reporter), heartbeat: head, max: core.own_version() };
     let report = Message { sender, exchange: 0, body: Body::Rumor(Rumor { crashed, ..Rumor::default() }) };
     sim.inject(
         recipient,

@@ -365,7 +365,7 @@ fn forged_name_conflicts_do_not_stop_a_node() {
                        exchange: u32,
                        body: Body,
                        from: std::net::SocketAddr| {
-        let sender = Sender { id, head: heartbeat_state, max: Version(0) };
+        let sender = Sender { id, heartbeat: heartbeat_state, max: Version(0) };
         sim.inject(nodes[2], from, &codec.encode_envelope(&Message { sender, exchange, body }.into()));
     };
     for turn in 0..100 {
@@ -374,12 +374,18 @@ fn forged_name_conflicts_do_not_stop_a_node() {
             &mut sim,
             heartbeat_state,
             turn,
-            Body::Namesake(NameHolder::Me(ProcessId(u64::MAX))),
+            Body::NameQueryResponse(NameHolder::Me(ProcessId(u64::MAX))),
             unknown_address,
         );
         let low_heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
         for seed in &nodes[..2] {
-            send_forged(&mut sim, low_heartbeat, turn, Body::Who(ProcessId(turn.into())), seed.address());
+            send_forged(
+                &mut sim,
+                low_heartbeat,
+                turn,
+                Body::NameQuery(ProcessId(turn.into())),
+                seed.address(),
+            );
         }
         sim.run(SECOND / 10);
     }
@@ -399,7 +405,7 @@ fn repeated_impersonation_does_not_block_refutation() {
     let old_generation = sim.core(nodes[2]).generation();
     let heartbeat_state = HeartbeatState { generation: old_generation, heartbeat: Heartbeat(1) };
     let impersonation = Message {
-        sender: Sender { id, head: heartbeat_state, max: Version(0) },
+        sender: Sender { id, heartbeat: heartbeat_state, max: Version(0) },
         exchange: 3,
         body: Body::Ack2(DeltaBatch::default()),
     };
@@ -410,19 +416,19 @@ fn repeated_impersonation_does_not_block_refutation() {
     let syn = Syn {
         is_pull: false,
         summary: Summary(1),
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: vec![digest_entry],
-        marks: None,
+        digest_entries: vec![digest_entry],
+        fingerprints: None,
         sketch: Vec::new(),
         window: None,
         cookie: None,
-        share: None,
+        write_quota: None,
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
     let claim = Message {
-        sender: Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) },
+        sender: Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) },
         exchange: 3,
         body: Body::Syn(syn),
     };

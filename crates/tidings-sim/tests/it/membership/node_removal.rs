@@ -517,7 +517,7 @@ fn partitioned_halves_merge_despite_mutual_removal() {
 fn inject_forged_deltas(sim: &mut Simulation, receiver: NodeIndex, deltas: Vec<Delta>) {
     let heartbeat_state =
         HeartbeatState { generation: sim.core(receiver).generation(), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+    let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
     let message =
         Message { sender, exchange: 7, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
     sim.inject(
@@ -546,7 +546,7 @@ fn forged_death_certificate_does_not_evict_a_running_node() {
         let name = sim.name(victim).clone();
         let delta = Delta::forgotten(
             name.id(),
-            DeathCertificate { name, head: heartbeat_state, entered: entered_at, until: expires_at },
+            DeathCertificate { name, heartbeat: heartbeat_state, entered: entered_at, until: expires_at },
         );
         for &receiver in nodes.iter().chain([&new_node]) {
             inject_forged_deltas(&mut sim, receiver, vec![delta.clone()]);
@@ -578,7 +578,7 @@ fn number_of_forged_death_certificates_is_bounded() {
             nodes[0],
             vec![Delta::forgotten(
                 name.id(),
-                DeathCertificate { name, head: heartbeat_state, entered: entered_at, until: expires_at },
+                DeathCertificate { name, heartbeat: heartbeat_state, entered: entered_at, until: expires_at },
             )],
         );
     }

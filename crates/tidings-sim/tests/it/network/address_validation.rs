@@ -19,8 +19,8 @@ use crate::{MINUTE, SECOND, config, offset_seed, start_cluster};
 fn encode_unknown_node_syn() -> Vec<u8> {
     let heartbeat_state =
         HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
-    let window = Some(DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), lines: Vec::new() });
+    let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
+    let window = Some(DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), digest_entries: Vec::new() });
     let syn = Syn { window, ..empty_syn() };
     MessageCodec::new("test").encode_envelope(&Message { sender, exchange: 7, body: Body::Syn(syn) }.into())
 }
@@ -98,7 +98,7 @@ fn reply_to_an_outdated_push_respects_the_amplification_limit() {
     }
     let outsider = sim.start("stranger", Config::new("another"), &[]);
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: sim.name(nodes[7]).id(), head: heartbeat_state, max: Version(0) };
+    let sender = Sender { id: sim.name(nodes[7]).id(), heartbeat: heartbeat_state, max: Version(0) };
     let heartbeats = Vec::new();
     let evidence = Vec::new();
     let digest_entries = Vec::new();
@@ -107,12 +107,12 @@ fn reply_to_an_outdated_push_respects_the_amplification_limit() {
     let summary = Summary(1);
     let push = Push {
         summary,
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
+        digest_entries: digest_entries,
         window: None,
         deltas,
-        large: large_entries,
+        oversized: large_entries,
     };
     let bytes = MessageCodec::new("test")
         .encode_envelope(&Message { sender, exchange: 0, body: Body::Push(push) }.into());
@@ -132,7 +132,7 @@ fn syns_impersonating_the_receiver_are_rate_limited() {
     let outsider = sim.start("stranger", Config::new("another"), &[]);
     let heartbeat_state =
         HeartbeatState { generation: Generation(3_000_000_000_000), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: sim.name(nodes[0]).id(), head: heartbeat_state, max: Version(0) };
+    let sender = Sender { id: sim.name(nodes[0]).id(), heartbeat: heartbeat_state, max: Version(0) };
     let heartbeats = Vec::new();
     let evidence = Vec::new();
     let digest_entries = Vec::new();
@@ -142,14 +142,14 @@ fn syns_impersonating_the_receiver_are_rate_limited() {
     let syn = Syn {
         is_pull: false,
         summary,
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
-        marks: None,
+        digest_entries: digest_entries,
+        fingerprints: None,
         sketch: Vec::new(),
         window,
         cookie,
-        share: None,
+        write_quota: None,
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
@@ -194,7 +194,7 @@ fn forged_advertisement_of_large_state_triggers_no_fetch() {
     sim.network.streams = StreamFault::Refused;
     let heartbeat_state =
         HeartbeatState { generation: Generation(1_799_999_999_000), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+    let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
     let mut bytes_sent = 0;
     for turn in 0..60 {
         let digest_entry = |offset: u64| DigestEntry {
@@ -202,7 +202,7 @@ fn forged_advertisement_of_large_state_triggers_no_fetch() {
             generation: Generation(5),
             max: Version(5),
         };
-        let batch = DeltaBatch { large: (0..4).map(digest_entry).collect(), ..DeltaBatch::default() };
+        let batch = DeltaBatch { oversized: (0..4).map(digest_entry).collect(), ..DeltaBatch::default() };
         let bytes = MessageCodec::new("test")
             .encode_envelope(&Message { sender, exchange: 7, body: Body::Ack2(batch) }.into());
         sim.inject(nodes[0], victim.address(), &bytes);

@@ -22,7 +22,7 @@ struct Forger<'a> {
 impl Forger<'_> {
     fn send(&mut self, body: Body) {
         let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-        let sender = Sender { id: NodeId(99), head: heartbeat_state, max: Version(0) };
+        let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
         self.send_as(sender, body);
     }
 
@@ -40,7 +40,7 @@ impl Forger<'_> {
         let max_version = Version(version);
         let heartbeats = vec![HeartbeatEntry { id, generation, heartbeat, age: Duration::ZERO }];
         let digest_entries = vec![DigestEntry { id, generation, max: max_version }];
-        self.send(Body::Syn(Syn { heads: heartbeats, lines: digest_entries, ..empty_syn() }));
+        self.send(Body::Syn(Syn { heartbeats: heartbeats, digest_entries: digest_entries, ..empty_syn() }));
         self.send(Body::Ack2(single_delta_batch(self.forged_delta(
             subject,
             generation,
@@ -49,7 +49,7 @@ impl Forger<'_> {
             "forged",
         ))));
         let heartbeat_state = HeartbeatState { generation, heartbeat };
-        self.send_as(Sender { id, head: heartbeat_state, max: max_version }, Body::Syn(empty_syn()));
+        self.send_as(Sender { id, heartbeat: heartbeat_state, max: max_version }, Body::Syn(empty_syn()));
     }
 
     fn forged_delta(
@@ -94,14 +94,14 @@ pub(crate) fn empty_syn() -> Syn {
     Syn {
         is_pull: false,
         summary: Summary(1),
-        heads: heartbeats,
+        heartbeats: heartbeats,
         evidence,
-        lines: digest_entries,
-        marks: None,
+        digest_entries: digest_entries,
+        fingerprints: None,
         sketch,
         window: None,
         cookie: None,
-        share: None,
+        write_quota: None,
         unreachable: Vec::new(),
         rejected: Vec::new(),
     }
@@ -313,7 +313,7 @@ fn failed_probe_reports_from_unknown_nodes_are_ignored() {
             let accusers: Vec<_> = nodes.iter().map(|&node| (sim.name(node).id(), 90)).collect();
             let heartbeat_entry = HeartbeatEntry { id, generation, heartbeat, age: SECOND };
             let evidence = vec![Evidence {
-                head: heartbeat_entry,
+                heartbeat: heartbeat_entry,
                 since: Duration::ZERO,
                 until: Duration::ZERO,
                 accusers,
@@ -323,7 +323,7 @@ fn failed_probe_reports_from_unknown_nodes_are_ignored() {
             let member_id = sim.name(impersonated).id();
             let heartbeat_state =
                 HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-            let member_sender = Sender { id: member_id, head: heartbeat_state, max: core.own_version() };
+            let member_sender = Sender { id: member_id, heartbeat: heartbeat_state, max: core.own_version() };
             let syn = Syn { evidence, ..empty_syn() };
             let mut forger = Forger { sim: &mut sim, receiver };
             // A member that was convicted on forged evidence also counts as an unknown sender for a while.

@@ -187,7 +187,7 @@ fn forged_sender_id_does_not_create_a_neighbour() {
     let heartbeat_state =
         HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
     let message = Message {
-        sender: Sender { id, head: heartbeat_state, max: Version(0) },
+        sender: Sender { id, heartbeat: heartbeat_state, max: Version(0) },
         exchange: 7,
         body: Body::Ack2(DeltaBatch::default()),
     };

@@ -315,8 +315,8 @@ fn unsolicited_update_requests_respect_the_amplification_limit() {
     sim.run(SECOND);
     let codec = MessageCodec::new("test");
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) };
-    let ask = Body::Ask(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
+    let sender = Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) };
+    let ask = Body::RumorRequest(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
     let bytes = codec.encode_envelope(&Message { sender, exchange: 1_234, body: ask }.into());
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
@@ -332,7 +332,7 @@ fn version_advertised_by_a_forged_rumor_is_requested_only_once() {
     let nodes = start_cluster(&mut sim, 2, &config());
     let codec = MessageCodec::new("test");
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
-    let sender = Sender { id: NodeId(77), head: heartbeat_state, max: Version(0) };
+    let sender = Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) };
     let digest_entry = DigestEntry {
         max: Version(99),
         ..DigestEntry {
@@ -341,7 +341,7 @@ fn version_advertised_by_a_forged_rumor_is_requested_only_once() {
             max: Version(0),
         }
     };
-    let rumor = Rumor { lines: vec![digest_entry], deltas: Vec::<Delta>::new(), ..Rumor::default() };
+    let rumor = Rumor { digest_entries: vec![digest_entry], deltas: Vec::<Delta>::new(), ..Rumor::default() };
     let bytes = codec.encode_envelope(&Message { sender, exchange: 5, body: Body::Rumor(rumor) }.into());
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);

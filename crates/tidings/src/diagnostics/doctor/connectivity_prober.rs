@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tidings_core::wire::padding_to;
 use tidings_core::{
-    Body, CheckResponse, Config, Fetch, Generation, Heartbeat, HeartbeatState, Message, MessageCodec, Moment,
-    NameHolder, NodeId, NodeName, Padding, ProcessId, Rng, Sender, StreamEnd, StreamId, Version,
+    Body, Config, ConnectivityResponse, Fetch, Generation, Heartbeat, HeartbeatState, Message, MessageCodec,
+    Moment, NameHolder, NodeId, NodeName, Padding, ProcessId, Rng, Sender, StreamEnd, StreamId, Version,
 };
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -186,16 +186,16 @@ impl Prober {
         let process_id = ProcessId(self.rng.next_u64());
         let (sender_id, body) = match kind {
             ProbeKind::IdentifyNode | ProbeKind::IdentifyNodeInPlaintext => {
-                (self.random_sender_id, Body::Who(process_id))
+                (self.random_sender_id, Body::NameQuery(process_id))
             }
-            ProbeKind::CheckNameConflict => (self.local_id, Body::Who(process_id)),
-            ProbeKind::CheckDatagramSize(_) => (self.random_sender_id, Body::Check(Padding(0))),
+            ProbeKind::CheckNameConflict => (self.local_id, Body::NameQuery(process_id)),
+            ProbeKind::CheckDatagramSize(_) => (self.random_sender_id, Body::ConnectivityCheck(Padding(0))),
         };
         let mut message = Message { sender: probe_sender_header(sender_id), exchange: exchange_id, body };
         if let ProbeKind::CheckDatagramSize(len) = kind {
             // The padding leaves room for the encryption overhead.
             let len = len.saturating_sub(self.max_datagram_bytes - self.config.datagram);
-            message.body = Body::Check(padding_to(len, &message).unwrap_or_default());
+            message.body = Body::ConnectivityCheck(padding_to(len, &message).unwrap_or_default());
         }
         message
     }
@@ -242,16 +242,18 @@ impl Prober {
         let is_first_reply = target.responder.is_none();
         match (message.body, kind) {
             // The probe itself came back, so the address leads to this socket.
-            (Body::Who(_) | Body::Check(_), _) => {
+            (Body::NameQuery(_) | Body::ConnectivityCheck(_), _) => {
                 target.routes_back_to_self = true;
                 return None;
             }
-            (Body::Namesake(name_holder), ProbeKind::CheckNameConflict) => {
+            (Body::NameQueryResponse(name_holder), ProbeKind::CheckNameConflict) => {
                 target.name_conflict_reply = Some(name_holder);
             }
-            (Body::Namesake(_), ProbeKind::IdentifyNode) => {}
-            (Body::Namesake(_), ProbeKind::IdentifyNodeInPlaintext) => target.is_plaintext_only = true,
-            (Body::Seen(response), ProbeKind::CheckDatagramSize(len)) => {
+            (Body::NameQueryResponse(_), ProbeKind::IdentifyNode) => {}
+            (Body::NameQueryResponse(_), ProbeKind::IdentifyNodeInPlaintext) => {
+                target.is_plaintext_only = true
+            }
+            (Body::ConnectivityResponse(response), ProbeKind::CheckDatagramSize(len)) => {
                 target.largest_answered_probe_bytes = target.largest_answered_probe_bytes.max(len);
                 target.diagnostic_reply = Some(response);
                 let clock_offset = estimate_clock_difference(&response, sent_at.elapsed());
@@ -317,7 +319,7 @@ impl Prober {
         let stream = StreamId(self.opened_streams.len() as u64);
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
-        let body = Body::Fetch(Fetch { lines: Vec::new(), window: None });
+        let body = Body::Fetch(Fetch { digest_entries: Vec::new(), window: None });
         let message = Message { sender: probe_sender_header(self.random_sender_id), exchange: 0, body };
         self.streams.send(stream, &message.into());
     }
@@ -356,12 +358,12 @@ impl Prober {
 /// plausible.
 fn probe_sender_header(sender_id: NodeId) -> Sender {
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-    Sender { id: sender_id, head: heartbeat_state, max: Version(0) }
+    Sender { id: sender_id, heartbeat: heartbeat_state, max: Version(0) }
 }
 
 /// Estimates how far the responder's clock is ahead, assuming that the responder read its clock halfway
 /// through `round_trip`. Both clocks have a resolution of one millisecond.
-fn estimate_clock_difference(response: &CheckResponse, round_trip: Duration) -> ClockDifference {
+fn estimate_clock_difference(response: &ConnectivityResponse, round_trip: Duration) -> ClockDifference {
     let half_round_trip_ms = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
     let [remote_ms, local_ms] =
         [response.clock, wall_clock_now()].map(|clock| i64::try_from(clock.0).unwrap_or(i64::MAX));

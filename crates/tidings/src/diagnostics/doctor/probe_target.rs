@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{CheckResponse, Generation, NameHolder, NodeId, NodeName, Sender};
+use tidings_core::{ConnectivityResponse, Generation, NameHolder, NodeId, NodeName, Sender};
 
 use super::diagnosis::{AddressDiagnosis, ClockDifference, StreamDiagnosis};
 
@@ -34,7 +34,7 @@ pub(super) struct ProbeTarget {
     pub responder: Option<Sender>,
     /// The responder's report on which process uses this node's name. `None` until that probe is answered.
     pub name_conflict_reply: Option<NameHolder>,
-    pub diagnostic_reply: Option<CheckResponse>,
+    pub diagnostic_reply: Option<ConnectivityResponse>,
     pub clock_difference: Option<ClockDifference>,
     /// The size of the largest `CheckDatagramSize` probe that was answered, in bytes.
     pub largest_answered_probe_bytes: usize,
@@ -157,7 +157,7 @@ impl ProbeTarget {
     pub(super) fn responder_generation_if_name_matches(&self, name: &NodeName) -> Option<Generation> {
         self.responder
             .filter(|responder| responder.id == name.id())
-            .map(|responder| responder.head.generation)
+            .map(|responder| responder.heartbeat.generation)
     }
 
     pub(super) fn to_diagnosis(&self, is_self: bool) -> AddressDiagnosis {

@@ -31,7 +31,7 @@ fn later_contact_refutes_a_report_by_broadcast_and_in_gossip() {
     assert_eq!(observer.probes_within(5 * SECOND), [].into());
     for _ in 0..3 {
         let piggyback = observer.node.liveness_piggyback(observer.now, None);
-        assert_eq!((piggyback.heartbeats[0].id, piggyback.evidence[0].head.id), (peers[0], peers[0]));
+        assert_eq!((piggyback.heartbeats[0].id, piggyback.evidence[0].heartbeat.id), (peers[0], peers[0]));
     }
 }
 
@@ -79,7 +79,9 @@ fn peer_that_missed_a_verdict_gets_a_report_even_after_the_evidence_has_expired(
     let peer = observer.lose_first_peer();
     for _ in 0..2 {
         let reports = observer.rules().evidence_missed_by_peer(&[]);
-        assert!(matches!(&reports[..], [report] if report.head.id == peer && !report.accusers.is_empty()));
+        assert!(
+            matches!(&reports[..], [report] if report.heartbeat.id == peer && !report.accusers.is_empty())
+        );
         observer.wait(11 * SECOND);
         observer.detection().expire_evidence();
     }

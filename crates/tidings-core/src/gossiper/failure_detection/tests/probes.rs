@@ -4,7 +4,7 @@ use super::*;
 
 impl Observer {
     fn help_request_count(&mut self) -> usize {
-        self.sent().iter().filter(|body| matches!(body, Body::Help(_))).count()
+        self.sent().iter().filter(|body| matches!(body, Body::IndirectProbe(_))).count()
     }
 
     /// Returns how many nodes each round of a search probes, while no probe is answered.
@@ -186,7 +186,7 @@ fn helper_answers_from_its_verdict_a_later_contact_or_a_departure() {
         let request = observer.evidence(suspect, &peers[4..], SECOND);
         assert!(observer.detection().try_answer_without_probing(peers[4], &request));
         assert!(
-            matches!(&observer.sent()[..], [Body::Report(report)] if report.accusers.len() == reporter_count)
+            matches!(&observer.sent()[..], [Body::ProbeReport(report)] if report.accusers.len() == reporter_count)
         );
     }
 }

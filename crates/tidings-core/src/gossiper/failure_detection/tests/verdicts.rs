@@ -110,7 +110,7 @@ fn silence_is_judged_sooner_once_the_cluster_has_shrunk() {
     let mut observer = Observer::with_peers(1);
     let peer = observer.peers[0];
     // A low rate of heartbeats has the same effect on the expected spacing as a large cluster.
-    observer.node.config.heads = 1;
+    observer.node.config.heartbeats = 1;
     for _ in 0..100 {
         observer.node.detector.update_heartbeat_rate(&observer.node.config);
     }

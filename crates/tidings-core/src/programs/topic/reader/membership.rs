@@ -161,7 +161,7 @@ impl TopicReader {
         view: &PublisherView<'_>,
     ) -> Option<Delivery> {
         let id = certificate.name.id();
-        let generation = certificate.head.generation;
+        let generation = certificate.heartbeat.generation;
         let remains = view.forgotten(id);
         let range = remains.and_then(|remains| remains.ranges.get(&self.topic)).copied();
         let end = remains.map_or(view.end_at(certificate.entered), |remains| remains.end);
@@ -215,7 +215,7 @@ impl TopicReader {
                 match view.forgotten(id) {
                     _ if self.has_cursor(id) => self.finished.get(id).is_none_or(|finished| {
                         finished.record != PublisherRecord::Forgotten
-                            || finished.cursor.generation < certificate.head.generation
+                            || finished.cursor.generation < certificate.heartbeat.generation
                     }),
                     Some(remains) => remains.ranges.contains_key(&self.topic),
                     None => certificate.entered >= self.unseen_since,

@@ -58,22 +58,24 @@ impl HealthNoticeHandler<'_> {
             _ if !self.has_joined => return Vec::new(),
             // No ACK2 follows a pull, so lacking its versions is not a sign of a backlog.
             Body::Syn(syn) if syn.is_pull => return Vec::new(),
-            Body::Syn(syn) => (&syn.lines, &[], &[]),
-            Body::Ack(ack) => (&ack.lines, &ack.large, &ack.deltas),
-            Body::Ack2(batch) => (&[], &batch.large, &batch.deltas),
-            Body::Push(push) => (&push.lines, &push.large, &push.deltas),
-            Body::Rumor(rumor) => (&rumor.lines, &[], &rumor.deltas),
-            Body::Ask(_) | Body::Piece(_) | Body::FetchPieces(_) | Body::Help(_) | Body::Report(_) => {
-                (&[], &[], &[])
-            }
+            Body::Syn(syn) => (&syn.digest_entries, &[], &[]),
+            Body::Ack(ack) => (&ack.digest_entries, &ack.oversized, &ack.deltas),
+            Body::Ack2(batch) => (&[], &batch.oversized, &batch.deltas),
+            Body::Push(push) => (&push.digest_entries, &push.oversized, &push.deltas),
+            Body::Rumor(rumor) => (&rumor.digest_entries, &[], &rumor.deltas),
+            Body::RumorRequest(_)
+            | Body::Piece(_)
+            | Body::FetchPieces(_)
+            | Body::IndirectProbe(_)
+            | Body::ProbeReport(_) => (&[], &[], &[]),
             Body::Refusal(_)
             | Body::Fetch(_)
-            | Body::Who(_)
-            | Body::Namesake(_)
+            | Body::NameQuery(_)
+            | Body::NameQueryResponse(_)
             | Body::Reply(_)
             | Body::Receipt(_)
-            | Body::Check(_)
-            | Body::Seen(_)
+            | Body::ConnectivityCheck(_)
+            | Body::ConnectivityResponse(_)
             | Body::Watch
             | Body::Unwatch => return Vec::new(),
         };

@@ -25,7 +25,7 @@ impl RumorHandler<'_> {
         // Every rumor states the version of its sender.
         let owners = [self.cluster.local_id()]
             .into_iter()
-            .chain(rumor.lines.iter().map(|digest_entry| digest_entry.id))
+            .chain(rumor.digest_entries.iter().map(|digest_entry| digest_entry.id))
             .chain(rumor.deltas.iter().map(|delta| delta.owner));
         let peer_count = self.cluster.live_members().len();
         !self.rumors.queue_mut(class).paced_offers.admit(peer, owners, peer_count, now.moment)
@@ -38,8 +38,8 @@ impl RumorHandler<'_> {
             }
             let digest_entries = owners.into_iter().map(|owner| self.cluster.digest_entry(owner));
             let mut rumor = self.build_lazy_rumor(digest_entries.collect());
-            rumor.lines.retain(|digest_entry| digest_entry.replica_revision().is_some());
-            rumor.lines.truncate(max_digest_entries(self.config.datagram));
+            rumor.digest_entries.retain(|digest_entry| digest_entry.replica_revision().is_some());
+            rumor.digest_entries.truncate(max_digest_entries(self.config.datagram));
             self.send_rumor(now, peer, class, rumor);
         }
     }

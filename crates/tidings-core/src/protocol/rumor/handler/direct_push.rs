@@ -31,7 +31,7 @@ impl RumorHandler<'_> {
         let max_bytes = payload_capacity(datagram_size);
         let (mut batch, _) =
             digest::build_delta_batch(self.cluster, &[base], now.moment, max_bytes, datagram_size);
-        if !batch.large.is_empty() {
+        if !batch.oversized.is_empty() {
             // A node that has to relay offers would batch them again if they were less than a `hold` apart.
             let divisor = if self.rumor_targets().len() < peers.len() { 1 } else { 2 };
             self.rumors.send_early(base.id, self.config.hold / divisor, now.moment);

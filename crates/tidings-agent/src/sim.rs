@@ -75,7 +75,7 @@ fn violation_json(violation: &Violation) -> Value {
         "promise": violation.promise.to_string(),
         "at_ms": u64::try_from(violation.at.as_millis()).unwrap_or(u64::MAX),
         "node": violation.place.map(|node_index| node_index.0),
-        "what": violation.what,
+        "what": violation.description,
     })
 }
 
@@ -88,7 +88,7 @@ fn format_violation(violation: &Violation) -> String {
     format!(
         "promise {} at {seconds:.3} s{node_suffix}: {}",
         violation.promise,
-        escape_for_terminal(&violation.what)
+        escape_for_terminal(&violation.description)
     )
 }
 

@@ -256,7 +256,7 @@ const RUMOR_STRATEGIES_DESCRIPTION: ExperimentDescription = ExperimentDescriptio
            announces it to the nodes 1, 4, 16, ... positions away in both directions on the ring of node \
            IDs, and those that lack the write request it. `ring+1` also sends the write itself to the \
            farthest of those nodes. The other strategies, from Demers et al., send the write to a random \
-           node every 20 ms until a stopping rule applies. The `trouble` column names an added difficulty: a \
+           node every 20 ms until a stopping rule applies. The `fault` column names an added difficulty: a \
            tenth of the nodes have just crashed undetected, a tenth have just joined and are not yet known \
            to all, or every node writes within the same second.",
     source: "The project's targets. Without message loss, 99 % of writes reach all of 128 nodes within 100 \

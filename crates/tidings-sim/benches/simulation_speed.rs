@@ -14,7 +14,7 @@ use std::time::Duration;
 use cpu_time::ThreadTime;
 use tidings_core::Config;
 use tidings_sim::Simulation;
-use tidings_sim::scenario::{Scenario, run};
+use tidings_sim::scenario::Scenario;
 
 /// The idle clusters to measure by default, as the command-line arguments `[nodes, fan-out, rounds]`.
 const DEFAULT_IDLE_CLUSTER_ARGS: [[&str; 3]; 3] =
@@ -62,10 +62,10 @@ fn measure_scenario(scenario: &Scenario) -> Result<(), Box<dyn Error>> {
     let node_count = scenario.nodes;
     let fanout = scenario.fanout;
     let timer = ThreadTime::now();
-    let outcome = run(scenario);
+    let outcome = scenario.run_unmeasured();
     let cpu_secs = timer.elapsed().as_secs_f64();
-    if let Some(violation) = outcome.broken {
-        return Err(format!("promise {} was broken: {}", violation.promise, violation.what).into());
+    if let Some(violation) = outcome.violation {
+        return Err(format!("promise {} was broken: {}", violation.promise, violation.description).into());
     }
     let simulated_secs = outcome.simulated.as_secs_f64();
     let speedup = simulated_secs / cpu_secs;

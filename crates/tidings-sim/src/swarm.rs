@@ -17,5 +17,5 @@ mod stress_scenarios;
 mod uneven_link_faults;
 
 pub use campaign::{Campaign, FailingSeed, Report, Shard};
-pub use scenario_generator::{generate_scenario, generate_scenario_file};
+pub use scenario_generator::generate_scenario;
 pub use shrink::shrink;

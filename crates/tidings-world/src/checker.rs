@@ -107,7 +107,7 @@ pub struct Violation {
     /// The node at which the violation was detected, or `None` if it does not concern a single node.
     pub place: Option<NodeIndex>,
     /// A human-readable description of the violation.
-    pub what: String,
+    pub description: String,
 }
 
 /// What the invariant checker may assume about a scenario despite its faults. The checker skips each
@@ -241,8 +241,7 @@ impl Checker {
             let elapsed = now.since(Moment::default());
             let node_index = node_index.into();
             let description = description.to_string();
-            self.first_violation =
-                Some(Violation { promise, at: elapsed, place: node_index, what: description });
+            self.first_violation = Some(Violation { promise, at: elapsed, place: node_index, description });
         }
     }
 

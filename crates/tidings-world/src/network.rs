@@ -153,13 +153,13 @@ impl Network {
 
     /// Cuts the link from `from` to `to`. The reverse direction keeps working.
     pub fn cut(&mut self, from: NodeIndex, to: NodeIndex) {
-        self.add_rule(Rule { links: Links::from_to([from], [to]), trouble: LinkFault::Cut });
+        self.add_rule(Rule { links: Links::from_to([from], [to]), fault: LinkFault::Cut });
     }
 
     /// Cuts all links between the nodes in `side_a` and the nodes in `side_b`, in both directions.
     pub fn partition(&mut self, side_a: &[NodeIndex], side_b: &[NodeIndex]) {
         let links = Links::between(side_a.iter().copied(), side_b.iter().copied());
-        self.add_rule(Rule { links, trouble: LinkFault::Cut });
+        self.add_rule(Rule { links, fault: LinkFault::Cut });
     }
 
     /// Removes all rules, including cuts and partitions.

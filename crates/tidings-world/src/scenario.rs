@@ -5,7 +5,7 @@
 //! A run has three phases. In the fault phase (`chaos`), the steps inject faults. At its end, all faults are
 //! lifted and crashed nodes restart. In the load phase (`load`), there are no faults and the steps only
 //! write. In the convergence phase (the "calm" in messages), nothing is written and the liveness promises
-//! must be met. The [checker](crate::checker) verifies every step of all three phases.
+//! must be met. The checker verifies every step of all three phases.
 //!
 //! ```toml
 //! name = "a crash between halves"
@@ -31,22 +31,20 @@ mod link_limit;
 mod runner;
 mod shared_write;
 mod step;
-mod toml_file;
 mod validate;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidings_core::{Config, Mode, RequestPolicy, RumorSpread};
+use tidings_core::{Config, Mode, RequestPolicy, RumorSpread, SeedRule};
 
 pub use crate::run_observer::{
     Convergence, CrashDetection, Disturbance, Measurements, RequestResult, Traffic, WriteSpread,
 };
 pub use link_limit::LinkLimit;
-pub use runner::{Outcome, run, run_with_trace};
+pub use runner::Outcome;
 pub use shared_write::SharedWrite;
 pub use step::{Action, LossDirection, Step, StreamFaultKind, WritePrecondition};
-pub use toml_file::{ScenarioFile, Setup};
 
 /// A simulation scenario: the cluster's settings, and the timed steps that inject faults and writes. Times
 /// are measured from the start of the simulation.
@@ -63,6 +61,17 @@ pub struct Scenario {
     /// The number of seed nodes. The nodes with the lowest indices are the seeds of every node.
     #[serde(default = "defaults::seed_count")]
     pub seeds: usize,
+    /// Whether a node contacts a seed whenever it sees fewer live nodes than there are seeds. Without this
+    /// rule, groups of nodes that do not know each other may never merge, so convergence is checked within
+    /// each group.
+    #[serde(default = "defaults::seed_rule", skip_serializing_if = "defaults::is_default_seed_rule")]
+    pub seed_rule: bool,
+    /// When the first node starts. Faults that begin earlier are already in place when the nodes first meet.
+    #[serde(default, with = "serde_duration", skip_serializing_if = "is_default")]
+    pub start: Duration,
+    /// The nodes that run without compression, health notices and shared keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub legacy_nodes: Vec<usize>,
     /// The topology, which determines the peers that each node may gossip with.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shape: Topology,
@@ -82,6 +91,12 @@ pub struct Scenario {
     /// The maximum size of a datagram, in bytes.
     #[serde(default = "defaults::max_datagram_bytes")]
     pub datagram: usize,
+    /// The datagrams per second that a node may send as rumors about keys.
+    #[serde(default = "defaults::rumor_datagrams")]
+    pub rumor_datagrams: u32,
+    /// The datagrams per second that a node may send as rumors about topics.
+    #[serde(default = "defaults::topic_datagrams")]
+    pub topic_datagrams: u32,
     /// The maximum total size of one node's keys and values, in bytes.
     #[serde(default = "defaults::max_bytes")]
     pub max_bytes: usize,
@@ -126,6 +141,12 @@ pub struct Scenario {
     /// The faults and writes to execute, in chronological order.
     #[serde(default, rename = "step")]
     pub steps: Vec<Step>,
+    /// The limits on particular links.
+    #[serde(default, rename = "link", skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<LinkLimit>,
+    /// The writes of shared keys. If there are any, all nodes but the legacy ones take part in the shared keys.
+    #[serde(default, rename = "shared", skip_serializing_if = "Vec::is_empty")]
+    pub shared_writes: Vec<SharedWrite>,
 }
 
 /// The gossip topology of a cluster, which determines the peers that each node may gossip with.
@@ -187,12 +208,17 @@ impl Scenario {
             seed: defaults::random_seed(),
             nodes,
             seeds: defaults::seed_count(),
+            seed_rule: defaults::seed_rule(),
+            start: Duration::ZERO,
+            legacy_nodes: Vec::new(),
             shape: Topology::default(),
             mode: Mode::default(),
             mongering: RumorSpread::default(),
             interval: defaults::interval(),
             fanout: defaults::fanout(),
             datagram: defaults::max_datagram_bytes(),
+            rumor_datagrams: defaults::rumor_datagrams(),
+            topic_datagrams: defaults::topic_datagrams(),
             max_bytes: defaults::max_bytes(),
             max_nodes: defaults::max_nodes(),
             grace: defaults::grace(),
@@ -205,11 +231,12 @@ impl Scenario {
             chaos,
             load: Duration::ZERO,
             steps: Vec::new(),
+            links: Vec::new(),
+            shared_writes: Vec::new(),
         }
     }
 
-    /// Parses and validates a scenario in TOML. Use [`ScenarioFile::parse`] for a file that may also contain
-    /// the settings in [`Setup`].
+    /// Parses and validates a scenario in TOML.
     ///
     /// # Errors
     /// If the text is not a scenario, or contains an invalid value.
@@ -248,11 +275,14 @@ impl Scenario {
     /// Returns the protocol configuration that every node of the scenario uses.
     pub(crate) fn node_config(&self) -> Config {
         Config {
+            seed_rule: if self.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed },
             mode: self.mode,
             mongering: self.mongering,
             interval: self.interval,
             fanout: self.fanout,
             datagram: self.datagram,
+            rumor_datagrams: self.rumor_datagrams,
+            topic_datagrams: self.topic_datagrams,
             max_bytes: self.max_bytes,
             max_nodes: self.max_nodes,
             grace: self.grace,
@@ -283,6 +313,18 @@ pub mod defaults {
     }
     pub(super) fn seed_count() -> usize {
         1
+    }
+    pub(super) fn seed_rule() -> bool {
+        true
+    }
+    pub(super) fn is_default_seed_rule(seed_rule: &bool) -> bool {
+        *seed_rule == self::seed_rule()
+    }
+    pub(super) fn rumor_datagrams() -> u32 {
+        agent_config().rumor_datagrams
+    }
+    pub(super) fn topic_datagrams() -> u32 {
+        agent_config().topic_datagrams
     }
     pub(super) fn fanout() -> usize {
         1

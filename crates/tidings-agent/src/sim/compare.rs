@@ -75,10 +75,9 @@ struct MetricComparison {
 
 impl ScenarioCost {
     fn from_scenario_run(file: &Path) -> Result<Self, CliError> {
-        let parsed = read_scenario(file)?;
-        let scenario = &parsed.scenario;
-        let (outcome, _) = parsed.run();
-        fail_on_violation(scenario, &outcome, &replay_command(&file.to_string_lossy(), None))?;
+        let scenario = read_scenario(file)?;
+        let (outcome, _) = scenario.run();
+        fail_on_violation(&scenario, &outcome, &replay_command(&file.to_string_lossy(), None))?;
         let rounds = outcome.simulated.as_millis() / scenario.interval.as_millis().max(1);
         Ok(Self {
             rounds: u64::try_from(rounds).unwrap_or(u64::MAX),

@@ -88,11 +88,11 @@ fn replay_command(seed: u64) -> String {
 
 fn report_json(report: &Report) -> Value {
     let failure_json = |failure: &FailingSeed| {
-        let mut body = violation_json(&failure.broken);
+        let mut body = violation_json(&failure.violation);
         body["seed"] = failure.seed.into();
         body["replay"] = replay_command(failure.seed).into();
         body["is_smaller"] = failure.is_shrunk.into();
-        body["scenario"] = failure.scenario_file().to_toml().into();
+        body["scenario"] = failure.scenario.to_toml().into();
         body
     };
     json!({
@@ -137,11 +137,11 @@ fn format_report(report: &Report) -> Result<String, CliError> {
 
 fn save_and_describe_failure(failure: &FailingSeed) -> Result<String, CliError> {
     let seed = failure.seed;
-    let violation = &failure.broken;
+    let violation = &failure.violation;
     let path = Path::new(super::DEFAULT_OUTPUT_DIR).join(format!("seed-{seed}.toml"));
     let save_scenario = || {
         fs::create_dir_all(super::DEFAULT_OUTPUT_DIR)?;
-        fs::write(&path, failure.scenario_file().to_toml())
+        fs::write(&path, failure.scenario.to_toml())
     };
     save_scenario().map_err(|error| {
         let message = format!("cannot save the failing scenario to {}: {error}", path.display());

@@ -17,7 +17,7 @@ use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, parse_duration_
 use tidings_api::text_format::escape_for_terminal;
 use tidings_api::user_input::{check_toml_size, decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
-use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError, ScenarioFile};
+use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError};
 use tidings_sim::swarm;
 
 use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, format_violation, violation_json};
@@ -57,7 +57,7 @@ pub(crate) struct ReplayArgs {
 }
 
 /// Reads and parses the TOML scenario in `file`.
-pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
+pub(super) fn read_scenario(file: &Path) -> Result<Scenario, CliError> {
     let bytes = read_file(file).map_err(|error| {
         let message = format!("cannot read the scenario file {}: {error}", file.display());
         CliError::new(
@@ -74,7 +74,7 @@ pub(super) fn read_scenario(file: &Path) -> Result<ScenarioFile, CliError> {
         )
     })?;
     check_toml_size(file, &text)?;
-    ScenarioFile::parse(&text).map_err(|error| {
+    Scenario::parse(&text).map_err(|error| {
         let message = format!("invalid scenario file {}: {error}", file.display());
         CliError::new(ExitKind::Usage, message, scenario_error_advice(&error))
     })
@@ -132,24 +132,23 @@ fn syntax_error_advice(message: &str) -> &'static str {
 
 /// Runs `tidings sim run`.
 pub(crate) fn run(args: &RunArgs) -> Result<(), CliError> {
-    let mut scenario_file = read_scenario(Path::new(&args.file))?;
-    scenario_file.scenario.seed = args.seed.unwrap_or(scenario_file.scenario.seed);
-    let (outcome, measurements) = scenario_file.run();
-    let scenario = &scenario_file.scenario;
+    let mut scenario = read_scenario(Path::new(&args.file))?;
+    scenario.seed = args.seed.unwrap_or(scenario.seed);
+    let (outcome, measurements) = scenario.run();
     let report = match args.output_args.output {
         OutputFormat::Table | OutputFormat::Wide => format!(
             "{}\n\n{}\n\n{}",
-            summary::summarise_outcome(scenario, &outcome, &measurements).join("\n"),
+            summary::summarise_outcome(&scenario, &outcome, &measurements).join("\n"),
             summary::summarise_traffic(&measurements).join("\n"),
-            format_counts_table(scenario, &outcome)
+            format_counts_table(&scenario, &outcome)
         ),
         OutputFormat::Json | OutputFormat::Jsonl => {
-            report_json(scenario, &outcome, &measurements).to_string()
+            report_json(&scenario, &outcome, &measurements).to_string()
         }
     };
     output::print_line(&report)?;
-    warn_about_skipped_steps(scenario, &outcome);
-    fail_on_violation(scenario, &outcome, &replay_command(&args.file, args.seed))
+    warn_about_skipped_steps(&scenario, &outcome);
+    fail_on_violation(&scenario, &outcome, &replay_command(&args.file, args.seed))
 }
 
 /// Returns the command line that replays the scenario in `file`, quoting the path for the shell if necessary.
@@ -202,7 +201,7 @@ fn report_json(scenario: &Scenario, outcome: &Outcome, measurements: &Measuremen
         "refused": counts.refused,
         "lost": counts.lost,
         "coverage": outcome.coverage,
-        "broken": outcome.broken.as_ref().map(violation_json),
+        "broken": outcome.violation.as_ref().map(violation_json),
         "trace_hash": format_trace_hash(outcome.trace_hash),
         "summary": summary::summarise_outcome(scenario, outcome, measurements),
         "measured": json::measurements_json(measurements),
@@ -224,7 +223,7 @@ fn format_counts_table(scenario: &Scenario, outcome: &Outcome) -> String {
     let rows = totals.into_iter().chain(events).filter(|(_, count)| *count > 0);
     let rows = rows.map(|(label, count)| vec![count.to_string(), label.to_owned()]);
     let columns = [Column::RightAligned("COUNT"), Column::LeftAligned("WHAT")];
-    let verdict = outcome.broken.as_ref().map_or(ALL_PROMISES_KEPT.to_owned(), |violation| {
+    let verdict = outcome.violation.as_ref().map_or(ALL_PROMISES_KEPT.to_owned(), |violation| {
         format!("the protocol broke {}", format_violation(violation))
     });
     format!(
@@ -241,7 +240,7 @@ pub(super) fn fail_on_violation(
     outcome: &Outcome,
     replay_command_line: &str,
 ) -> Result<(), CliError> {
-    let Some(violation) = &outcome.broken else { return Ok(()) };
+    let Some(violation) = &outcome.violation else { return Ok(()) };
     let message = format!(
         "in the scenario \"{}\", the protocol broke {}",
         escape_for_terminal(&scenario.name),
@@ -263,8 +262,8 @@ fn long_trace_note(event_count: usize) -> Option<String> {
 
 /// Runs `tidings sim replay`.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
-    let mut scenario_file = match args.what.parse() {
-        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario_file(fuzz_seed),
+    let mut scenario = match args.what.parse() {
+        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed),
         Ok(_) => {
             let message = format!(
                 "--seed applies only to a scenario file, but {} is itself a random seed (a number \
@@ -280,8 +279,8 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
         }
         Err(_) => read_scenario(Path::new(&args.what))?,
     };
-    scenario_file.scenario.seed = args.seed.unwrap_or(scenario_file.scenario.seed);
-    let (outcome, trace) = scenario_file.run_with_trace();
+    scenario.seed = args.seed.unwrap_or(scenario.seed);
+    let (outcome, trace) = scenario.run_with_trace();
     let matches_filters = |line: &&str| {
         let mut words = line.split_whitespace();
         let event_time =
@@ -297,13 +296,13 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
         OutputFormat::Table | OutputFormat::Wide => {
             // A scenario generated from a random seed exists in no file, so it is printed here.
             if args.what.parse::<u64>().is_ok() {
-                output::print_line(&scenario_file.scenario.to_toml())?;
+                output::print_line(&scenario.to_toml())?;
             }
             output::print_line("   TIME (us) NODE EVENT")?;
             for line in &lines {
                 output::print_line(&escape_for_terminal(line))?;
             }
-            let verdict = match &outcome.broken {
+            let verdict = match &outcome.violation {
                 Some(violation) => format!("the protocol broke {}", format_violation(violation)),
                 None => ALL_PROMISES_KEPT.to_owned(),
             };
@@ -314,12 +313,12 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
             }
         }
         OutputFormat::Json | OutputFormat::Jsonl => {
-            let violation = outcome.broken.as_ref().map(violation_json);
+            let violation = outcome.violation.as_ref().map(violation_json);
             let body = json!({ "trace_hash": format_trace_hash(outcome.trace_hash), "broken": violation, "lines": lines });
             output::print_line(&body.to_string())?;
         }
     }
-    fail_on_violation(&scenario_file.scenario, &outcome, &replay_command(&args.what, args.seed))
+    fail_on_violation(&scenario, &outcome, &replay_command(&args.what, args.seed))
 }
 
 #[cfg(test)]
@@ -343,7 +342,7 @@ mod tests {
             ),
         ] {
             let toml = format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n");
-            let error = ScenarioFile::parse(&toml).expect_err(&toml);
+            let error = Scenario::parse(&toml).expect_err(&toml);
             let fix = scenario_error_advice(&error);
             assert!(fix.starts_with(expected_fix), "{error}: {fix}");
         }

@@ -283,7 +283,7 @@ impl NetworkConditions {
 
     fn apply(self, sim: &mut Simulation, nodes: &[NodeIndex], rng: &mut LabRng) {
         let mut add_fault = |links, fault| {
-            sim.network.add_rule(Rule { links, trouble: fault });
+            sim.network.add_rule(Rule { links, fault });
         };
         match self {
             Self::Loss(loss_permille) => sim.network.loss = PerMille(loss_permille),

@@ -118,7 +118,7 @@ fn measure_scenario(lab: &Lab<'_>, scenario: RumorScenario) -> Vec<Row> {
             ("way", strategy.into()),
             ("nodes", node_count.into()),
             ("loss", loss_rate.into()),
-            ("trouble", disturbance.name().into()),
+            ("fault", disturbance.name().into()),
         ];
         Row::new(Experiment::Mongering, params, measured).with_param("metric", metric)
     };
@@ -250,7 +250,7 @@ fn build_figure(rows: &[Row]) -> Figure {
             .iter()
             .filter(|row| {
                 row.param_equals("way", strategy)
-                    && row.param_equals("trouble", "none")
+                    && row.param_equals("fault", "none")
                     && row.param_equals("metric", "last_ms")
             })
             .filter(|row| row.numeric_param("nodes") == 128.0);

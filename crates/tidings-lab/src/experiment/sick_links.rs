@@ -137,7 +137,7 @@ fn simulate_tidings(fault: FaultPattern, rng: &mut LabRng) -> MembershipObservat
                 } else {
                     LinkFault::Cut
                 };
-                active_rule = Some(sim.network.add_rule(Rule { links, trouble: link_fault }));
+                active_rule = Some(sim.network.add_rule(Rule { links, fault: link_fault }));
             }
             Some(rule_id) if !fault.is_active_in_interval(interval) => {
                 sim.network.remove_rule(rule_id);

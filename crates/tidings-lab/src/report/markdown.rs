@@ -219,7 +219,7 @@ mod tests {
     fn ring_strategy_row(loss: f64, metric: &str, measured: f64) -> Row {
         let params = vec![("way", "ring".into()), ("nodes", 1_000.into()), ("loss", loss.into())];
         Row::new(Experiment::Mongering, params, measured)
-            .with_param("trouble", "none")
+            .with_param("fault", "none")
             .with_param("metric", metric)
     }
 

@@ -84,7 +84,7 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
             TableSpec {
                 experiment: Experiment::Mongering,
                 introduction: "",
-                result_filter: &[("way", "ring"), ("trouble", "none")],
+                result_filter: &[("way", "ring"), ("fault", "none")],
                 row_header_params: &[NODES_ROW_PARAM, LOSS_ROW_PARAM],
                 columns: &[
                     column("half of the nodes", "half_ms"),
@@ -102,7 +102,7 @@ pub(crate) const PAGE_SECTIONS: &[PageSection] = &[
                                within one second, the rate limits for rumors (`rumor_datagrams` and \
                                `rumor_bytes`) delay the writes.",
                 result_filter: &[("nodes", "128"), ("loss", "0")],
-                row_header_params: &[("trouble", "difficulty")],
+                row_header_params: &[("fault", "difficulty")],
                 columns: &[
                     filtered_column("`ring`", "last_ms", &[("way", "ring")]),
                     filtered_column("`ring+1`", "last_ms", &[("way", "ring+1")]),

@@ -159,7 +159,7 @@ fn simulate_tidings_delays(
         }
         let links = Links::between([nodes[node]], nodes.iter().copied());
         let fault = LinkFault::Wait { until: started_at + Duration::from_millis(end_ms) };
-        rule_by_node[node] = Some(sim.network.add_rule(Rule { links, trouble: fault }));
+        rule_by_node[node] = Some(sim.network.add_rule(Rule { links, fault }));
     }
     sim.run((started_at + RUN_LENGTH_INTERVALS * GOSSIP_INTERVAL).saturating_sub(sim.now()));
     let faulty_count = faulty_node_count(schedule);

@@ -10,9 +10,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{generate_scenario_file, shrink};
+use super::{generate_scenario, shrink};
 use tidings_world::checker::{ALLOWANCE_PREFIX, Violation};
-use tidings_world::scenario::{Action, Outcome, Scenario, ScenarioFile};
+use tidings_world::scenario::{Action, Outcome, Scenario};
 
 /// A fuzzing run over a range of random seeds. Each seed generates one fault scenario, which is simulated and
 /// checked.
@@ -57,14 +57,13 @@ pub struct Report {
 /// A random seed whose scenario violated one of the protocol's invariants.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailingSeed {
-    /// The random seed from which [`generate_scenario_file`] produces the failing scenario.
+    /// The random seed from which [`generate_scenario`] produces the failing scenario.
     pub seed: u64,
     /// The invariant that the seed's scenario violated before it was minimised, with the time and details of
     /// the violation.
-    pub broken: Violation,
+    pub violation: Violation,
     /// A scenario that violates the same invariant as this seed's scenario. For the first three failures of a
-    /// campaign it is a minimised version. For later failures it is the original scenario. Run it through
-    /// [`scenario_file`](Self::scenario_file), because the failure may depend on what that adds.
+    /// campaign it is a minimised version. For later failures it is the original scenario.
     pub scenario: Scenario,
     /// Whether `scenario` has been minimised with [`shrink()`].
     pub is_shrunk: bool,
@@ -162,7 +161,7 @@ impl Campaign {
         let worker = || {
             while let Some(seed) = self.nth_seed(next_index.fetch_add(1, Ordering::Relaxed)) {
                 let timer = CpuTimer::start();
-                let outcome = generate_scenario_file(seed).run_unmeasured();
+                let outcome = generate_scenario(seed).run_unmeasured();
                 let cpu_time = timer.elapsed();
                 results.lock().expect("nobody failed").insert(self, seed, outcome, cpu_time);
                 progress(completed_seeds.fetch_add(1, Ordering::Relaxed) + 1);
@@ -227,11 +226,11 @@ impl Report {
         }
         self.trace_hash =
             (self.trace_hash ^ outcome.trace_hash).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        if let Some(violation) = outcome.broken {
+        if let Some(violation) = outcome.violation {
             self.failures.push(FailingSeed {
                 seed,
-                broken: violation,
-                scenario: generate_scenario_file(seed).scenario,
+                violation,
+                scenario: generate_scenario(seed),
                 is_shrunk: false,
             });
         }
@@ -255,22 +254,12 @@ impl Report {
 }
 
 impl FailingSeed {
-    /// Returns `scenario` together with the seed's link limits and legacy nodes.
-    #[must_use]
-    pub fn scenario_file(&self) -> ScenarioFile {
-        generate_scenario_file(self.seed).with_scenario(self.scenario.clone())
-    }
-
     fn shrink_scenario(&mut self) {
-        let file = generate_scenario_file(self.seed);
-        let promise = self.broken.promise;
+        let promise = self.violation.promise;
         let still_fails = |scenario: &Scenario| {
-            file.with_scenario(scenario.clone())
-                .run_unmeasured()
-                .broken
-                .is_some_and(|violation| violation.promise == promise)
+            scenario.run_unmeasured().violation.is_some_and(|violation| violation.promise == promise)
         };
-        self.scenario = shrink(file.scenario.clone(), &still_fails);
+        self.scenario = shrink(self.scenario.clone(), &still_fails);
         self.is_shrunk = true;
     }
 }

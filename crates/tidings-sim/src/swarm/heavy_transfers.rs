@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidings_core::Rng;
 use tidings_world::DiskAfterCrash;
-use tidings_world::scenario::{Action, LinkLimit, Scenario, ScenarioFile, Step, StreamFaultKind};
+use tidings_world::scenario::{Action, LinkLimit, Scenario, Step, StreamFaultKind};
 
 use super::scenario_generator::{ScenarioGenerator, choose_random};
 use super::state_transfer_faults::add_bulk_writes;
@@ -22,7 +22,7 @@ const SEARCH_TIME: Duration = Duration::from_secs(60);
 const VALUE_BYTES: usize = 20_000;
 
 /// Returns the heavy scenario for `seed`, or `None` for the seeds that have another kind of scenario.
-pub(super) fn generate(seed: u64) -> Option<ScenarioFile> {
+pub(super) fn generate(seed: u64) -> Option<Scenario> {
     if seed < FIRST_HEAVY_SEED || seed % 25 != 7 {
         return None;
     }
@@ -41,9 +41,8 @@ pub(super) fn generate(seed: u64) -> Option<ScenarioFile> {
     };
     scenario.name = format!("{kind}, seed {seed}");
     scenario.steps.sort_by_key(|step| step.at);
-    let mut file = ScenarioFile::from(scenario);
-    file.links = links;
-    Some(file)
+    scenario.links = links;
+    Some(scenario)
 }
 
 fn add_busy_owner_without_tcp(generator: &mut ScenarioGenerator<'_>) -> Vec<LinkLimit> {
@@ -165,9 +164,9 @@ mod tests {
 
     #[test]
     fn heavy_scenarios_are_valid_and_have_high_seeds() {
-        for file in (0..).filter_map(generate).take(40) {
-            assert!(file.scenario.seed >= FIRST_HEAVY_SEED);
-            assert_eq!(ScenarioFile::parse(&file.to_toml()), Ok(file));
+        for scenario in (0..).filter_map(generate).take(40) {
+            assert!(scenario.seed >= FIRST_HEAVY_SEED);
+            assert_eq!(Scenario::parse(&scenario.to_toml()), Ok(scenario));
         }
     }
 }

@@ -14,7 +14,7 @@ use super::cluster_faults::ClusterFault;
 use super::{crash_watch_faults, heavy_transfers, stress_scenarios, uneven_link_faults};
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
-    Action, Scenario, ScenarioFile, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
+    Action, Scenario, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
 };
 
 /// A limit on one node's state that is low enough for ordinary scenarios to reach it.
@@ -22,34 +22,33 @@ pub(super) const SMALL_MAX_BYTES: usize = 256 << 10;
 /// A budget for rumors that is low enough for nodes to exhaust it, in datagrams per second.
 const SMALL_DATAGRAM_BUDGET: u32 = 32;
 
-/// Generates what a campaign runs for `seed`: the result of [`generate_scenario`], sometimes with legacy nodes,
-/// service registrations, small budgets, or a final transfer over uneven links. One seed in 25 instead gives a
-/// scenario in which nodes fail while the others are under stress. From seed 10,000 on, another one in 25 moves
-/// a large state over bad links. From seed 9,000,000 on, half of the other scenarios have shared keys.
+/// Generates the scenario for `seed`. The same seed always gives the same scenario.
+///
+/// Most scenarios have random writes and faults, and some of those also have legacy nodes, service registrations,
+/// small budgets, or a final transfer over uneven links. One seed in 25 instead gives a scenario in which nodes fail
+/// while the others are under stress. From seed 10,000 on, another one in 25 moves a large state over bad links.
+/// From seed 9,000,000 on, half of the other scenarios have shared keys.
 #[must_use]
-pub fn generate_scenario_file(seed: u64) -> ScenarioFile {
-    if let Some(scenario) = stress_scenarios::generate(seed) {
-        return scenario.into();
+pub fn generate_scenario(seed: u64) -> Scenario {
+    if let Some(scenario) = stress_scenarios::generate(seed).or_else(|| heavy_transfers::generate(seed)) {
+        return scenario;
     }
-    if let Some(file) = heavy_transfers::generate(seed) {
-        return file;
-    }
-    let mut file = ScenarioFile::from(generate_scenario(seed));
+    let mut scenario = random_writes_and_faults(seed);
     let mut rng = Rng::new(!seed.rotate_left(47));
     if rng.random_ratio(1, 5) {
-        file.legacy_nodes = (0..file.scenario.nodes).filter(|_| rng.random_ratio(1, 2)).collect();
+        scenario.legacy_nodes = (0..scenario.nodes).filter(|_| rng.random_ratio(1, 2)).collect();
     }
     if rng.random_ratio(1, 3) {
-        turn_keys_into_registrations(&mut file.scenario);
+        turn_keys_into_registrations(&mut scenario);
     }
     if rng.random_ratio(1, 3) {
-        file.setup.rumor_datagrams = SMALL_DATAGRAM_BUDGET;
-        file.setup.topic_datagrams = SMALL_DATAGRAM_BUDGET;
+        scenario.rumor_datagrams = SMALL_DATAGRAM_BUDGET;
+        scenario.topic_datagrams = SMALL_DATAGRAM_BUDGET;
     }
-    file.shared_writes = super::shared_writes::generate(&file.scenario);
-    file.links = uneven_link_faults::append_transfer(&mut file.scenario);
-    file.scenario.steps.sort_by_key(|step| step.at);
-    file
+    scenario.shared_writes = super::shared_writes::generate(&scenario);
+    scenario.links = uneven_link_faults::append_transfer(&mut scenario);
+    scenario.steps.sort_by_key(|step| step.at);
+    scenario
 }
 
 /// Moves two of the keys to where services are registered, so that health notices meet every kind of fault.
@@ -65,10 +64,8 @@ fn turn_keys_into_registrations(scenario: &mut Scenario) {
     }
 }
 
-/// Generates the scenario for `seed`, without what [`generate_scenario_file`] adds. The same seed always gives
-/// the same scenario.
-#[must_use]
-pub fn generate_scenario(seed: u64) -> Scenario {
+/// Returns a random cluster with its writes and a random subset of the faults.
+fn random_writes_and_faults(seed: u64) -> Scenario {
     let mut rng = Rng::new(seed);
     let mut scenario = random_base_scenario(&mut rng, seed);
     let cluster_fault = ClusterFault::from_seed(seed);
@@ -157,9 +154,7 @@ fn random_base_scenario(rng: &mut Rng, seed: u64) -> Scenario {
     );
     let fault_phase = interval * u32::try_from(sample_range(rng, 30, 90)).unwrap_or(30);
     Scenario {
-        name: format!("seed {seed}"),
         seed,
-        nodes: node_count,
         seeds: sample_range(rng, 1, node_count.min(3)),
         shape: topology,
         mode,
@@ -168,17 +163,9 @@ fn random_base_scenario(rng: &mut Rng, seed: u64) -> Scenario {
         fanout: choose_random(rng, &[1, 1, 1, 2, 3]),
         datagram: choose_random(rng, &[1_200, 1_200, 1_200, 512, 1_400]),
         max_bytes: choose_random(rng, &[64 << 10, SMALL_MAX_BYTES]),
-        max_nodes: defaults::max_nodes(),
-        grace: defaults::grace(),
-        forget_after: defaults::forget_after(),
-        retention: defaults::retention(),
         disk: rng.random_ratio(1, 2),
-        drift: Vec::new(),
         latency: (Duration::from_millis(1), max_latency.max(Duration::from_millis(2))),
-        tail: Duration::ZERO,
-        chaos: fault_phase,
-        load: Duration::ZERO,
-        steps: Vec::new(),
+        ..Scenario::new(format!("seed {seed}"), node_count, fault_phase)
     }
 }
 

@@ -39,7 +39,7 @@ impl Shrinker<'_> {
     fn try_simplification(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
         let mut candidate = self.smallest_failing_scenario.clone();
         change(&mut candidate);
-        candidate.drop_invalid_steps();
+        candidate.drop_invalid_parts();
         if candidate == self.smallest_failing_scenario || self.attempts_left == 0 {
             return false;
         }

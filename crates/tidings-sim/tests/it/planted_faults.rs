@@ -5,8 +5,8 @@
 
 use tidings_core::{PlantedFault, plant};
 use tidings_sim::checker::Promise;
-use tidings_sim::scenario::{Scenario, ScenarioFile, run};
-use tidings_sim::swarm::{generate_scenario, generate_scenario_file};
+use tidings_sim::scenario::Scenario;
+use tidings_sim::swarm::generate_scenario;
 
 /// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
 const MAX_SEEDS_PER_FAULT: u64 = 1_500;
@@ -37,17 +37,16 @@ fn assert_fault_is_detected(fault: PlantedFault, promise: Promise, known_seed: u
     let guard = PlantedFaultGuard::new(fault);
     let mut other_violations = Vec::new();
     for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT) {
-        let mut file = ScenarioFile::from(generate_scenario(seed));
         // Some faults show only when a budget is exhausted.
-        file.setup.rumor_datagrams = 32;
-        file.setup.topic_datagrams = 32;
-        match file.run_unmeasured().broken {
+        let scenario = Scenario { rumor_datagrams: 32, topic_datagrams: 32, ..generate_scenario(seed) };
+        match scenario.run_unmeasured().violation {
             Some(violation) if violation.promise == promise => {
-                eprintln!("{fault:?}: {promise} by seed {seed}: {}", violation.what);
+                eprintln!("{fault:?}: {promise} by seed {seed}: {}", violation.description);
                 return;
             }
             Some(violation) => {
-                other_violations.push(format!("{} by seed {seed}: {}", violation.promise, violation.what));
+                other_violations
+                    .push(format!("{} by seed {seed}: {}", violation.promise, violation.description));
             }
             None => {}
         }
@@ -129,14 +128,15 @@ fault_detection_tests! {
 /// Asserts that some random scenario with uneven links is clean, but misses the deadline that `symptom` describes
 /// once `fault` is planted.
 fn assert_fault_misses_deadline(fault: PlantedFault, symptom: &str, known_seed: u64) {
-    let files = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario_file);
-    let file = files.filter(|file| !file.links.is_empty()).find(|file| {
+    let scenarios = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario);
+    let scenario = scenarios.filter(|scenario| !scenario.links.is_empty()).find(|scenario| {
         let _guard = PlantedFaultGuard::new(fault);
-        let violation = file.run_unmeasured().broken;
-        violation
-            .is_some_and(|violation| violation.promise == Promise::L1 && violation.what.contains(symptom))
+        let violation = scenario.run_unmeasured().violation;
+        violation.is_some_and(|violation| {
+            violation.promise == Promise::L1 && violation.description.contains(symptom)
+        })
     });
-    assert_eq!(file.expect("the fault is found").run_unmeasured().broken, None);
+    assert_eq!(scenario.expect("the fault is found").run_unmeasured().violation, None);
 }
 
 #[test]
@@ -152,12 +152,12 @@ fn l1_detects_withdrawal_that_waits_behind_a_backlog() {
 /// Asserts that some random scenario with stalls is clean, but that a failure is detected too late once `fault` is
 /// planted.
 fn assert_fault_delays_detection(fault: PlantedFault, known_seed: u64) {
-    let files = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario_file);
-    let file = files.filter(|file| file.scenario.name.starts_with("stress")).find(|file| {
+    let scenarios = std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT).map(generate_scenario);
+    let scenario = scenarios.filter(|scenario| scenario.name.starts_with("stress")).find(|scenario| {
         let _guard = PlantedFaultGuard::new(fault);
-        file.run_unmeasured().broken.is_some_and(|violation| violation.promise == Promise::F1)
+        scenario.run_unmeasured().violation.is_some_and(|violation| violation.promise == Promise::F1)
     });
-    assert_eq!(file.expect("the fault is found").run_unmeasured().broken, None);
+    assert_eq!(scenario.expect("the fault is found").run_unmeasured().violation, None);
 }
 
 #[test]
@@ -183,10 +183,10 @@ fn f1_detects_node_that_waits_for_crashed_witnesses() {
     });
     let violates_f1 = |scenario: &Scenario| {
         let _guard = PlantedFaultGuard::new(PlantedFault::WaitsForCrashedWitnesses);
-        run(scenario).broken.is_some_and(|violation| violation.promise == Promise::F1)
+        scenario.run_unmeasured().violation.is_some_and(|violation| violation.promise == Promise::F1)
     };
     let scenario = scenarios.find(violates_f1).expect("the fault is found");
-    assert_eq!(run(&scenario).broken, None);
+    assert_eq!(scenario.run_unmeasured().violation, None);
 }
 
 /// Five of a hundred nodes receive nothing for twenty seconds out of every forty, so all their probes fail.
@@ -199,7 +199,7 @@ fn f2_detects_false_positives_caused_by_inbound_loss() {
         "name = \"deaf\"\nnodes = 100\nchaos = \"60s\"\n[[step]]\nat = \"10s\"\nfor = \"20s\"\nevery = \"40s\"\n{links}"
     );
     let scenario = Scenario::parse(&scenario_toml).expect("a scenario");
-    let violated_promise = || run(&scenario).broken.map(|violation| violation.promise);
+    let violated_promise = || scenario.run_unmeasured().violation.map(|violation| violation.promise);
     assert_eq!(violated_promise(), None);
     let _guard = PlantedFaultGuard::new(PlantedFault::TrustsIsolatedReporters);
     assert_eq!(violated_promise(), Some(Promise::F2));
@@ -211,7 +211,8 @@ fn f2_detects_false_positives_caused_by_inbound_loss() {
 fn b1_detects_exceeding_the_node_limit() {
     let scenario =
         Scenario::parse("name = \"few\"\nnodes = 6\nchaos = \"5s\"\nmax-nodes = 4\n").expect("a scenario");
-    let violated_promise = |scenario: &Scenario| run(scenario).broken.map(|violation| violation.promise);
+    let violated_promise =
+        |scenario: &Scenario| scenario.run_unmeasured().violation.map(|violation| violation.promise);
     assert_eq!(violated_promise(&scenario), Some(Promise::L2));
     let _guard = PlantedFaultGuard::new(PlantedFault::IgnoresNodeLimit);
     assert_eq!(violated_promise(&scenario), Some(Promise::B1));

@@ -3,28 +3,31 @@
 //! Each file in `regressions/` is the smallest scenario that violated one of the protocol's invariants before
 //! the bug was fixed. The file also describes what went wrong.
 
-use tidings_sim::scenario::ScenarioFile;
+use tidings_sim::scenario::Scenario;
 
 use crate::offset_seed;
 use crate::sample::{Sample, sampled_test};
 
 fn assert_no_violation(scenario_toml: &str) {
-    let file = ScenarioFile::parse(scenario_toml).expect("a scenario that was written by a program");
-    let outcome = file.run_unmeasured();
-    assert_eq!(outcome.broken, None, "{}", file.scenario.name);
+    let scenario = Scenario::parse(scenario_toml).expect("a scenario that was written by a program");
+    let outcome = scenario.run_unmeasured();
+    assert_eq!(outcome.violation, None, "{}", scenario.name);
 }
 
 /// A leaving node asks only four peers at a time, so in about 8 % of the runs, one of the 48 runs out of time before a
 /// staying node confirms its departure. The limits are about three standard deviations above that rate.
 fn leave_is_confirmed_when_almost_all_nodes_leave(sample: Sample) {
     let text = include_str!("regressions/leave-is-confirmed-when-almost-all-nodes-leave.toml");
-    let mut file = ScenarioFile::parse(text).unwrap();
+    let mut scenario = Scenario::parse(text).unwrap();
     let (run_count, max_unconfirmed) = sample.pick((10, 3), (100, 16));
     let mut unconfirmed_count = 0;
     for seed in 0..run_count {
-        file.scenario.seed = offset_seed(seed);
-        if let Some(violation) = file.run_unmeasured().broken {
-            assert!(violation.what.contains("departed without a confirmation"), "seed {seed}: {violation:?}");
+        scenario.seed = offset_seed(seed);
+        if let Some(violation) = scenario.run_unmeasured().violation {
+            assert!(
+                violation.description.contains("departed without a confirmation"),
+                "seed {seed}: {violation:?}"
+            );
             unconfirmed_count += 1;
         }
     }

@@ -1,7 +1,7 @@
 //! Validation of scenario files: each kind of mistake is rejected with an error that explains it.
 
-use tidings_sim::scenario::{Scenario, ScenarioFile};
-use tidings_sim::swarm::generate_scenario_file;
+use tidings_sim::scenario::Scenario;
+use tidings_sim::swarm::generate_scenario;
 
 fn scenario_with_extra_toml(extra_toml: &str) -> String {
     format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n")
@@ -145,20 +145,19 @@ fn invalid_budget_link_limit_or_legacy_node_is_rejected_with_a_reason() {
         ("[[link]]\nbandwidth = 0", "nonzero"),
         ("[[link]]\nbytes = 1", "unknown field `bytes`"),
     ] {
-        let error = ScenarioFile::parse(&scenario_with_extra_toml(toml)).expect_err(toml).to_string();
+        let error = Scenario::parse(&scenario_with_extra_toml(toml)).expect_err(toml).to_string();
         assert!(error.contains(reason), "{error}, not {reason}");
     }
 }
 
 #[test]
 fn saved_scenario_file_keeps_its_links_and_legacy_nodes() {
-    let has_both = |file: &ScenarioFile| !file.links.is_empty() && !file.legacy_nodes.is_empty();
-    for mut file in (0..).map(generate_scenario_file).filter(has_both).take(5) {
-        assert_eq!(ScenarioFile::parse(&file.to_toml()).as_ref(), Ok(&file));
-        file.setup.seed_rule = false;
-        let smaller =
-            file.with_scenario(Scenario { nodes: 1, seeds: 1, steps: Vec::new(), ..file.scenario.clone() });
-        assert_eq!(ScenarioFile::parse(&smaller.to_toml()), Ok(smaller));
+    let has_both = |scenario: &Scenario| !scenario.links.is_empty() && !scenario.legacy_nodes.is_empty();
+    for scenario in (0..).map(generate_scenario).filter(has_both).take(5) {
+        assert_eq!(Scenario::parse(&scenario.to_toml()).as_ref(), Ok(&scenario));
+        let mut smaller = Scenario { nodes: 1, seeds: 1, seed_rule: false, steps: Vec::new(), ..scenario };
+        smaller.drop_invalid_parts();
+        assert_eq!(Scenario::parse(&smaller.to_toml()), Ok(smaller));
     }
 }
 

@@ -315,7 +315,7 @@ mod tests {
             sim.check_replication_progress(SECOND);
             sim.network = network;
         }
-        sim.first_violation().map(|violation| violation.what.clone())
+        sim.first_violation().map(|violation| violation.description.clone())
     }
 
     #[test]

@@ -25,7 +25,7 @@ mod transition;
 use std::fmt;
 
 pub use search_stats::SearchStats;
-pub use state_space_search::{explore, explore_with_chunks};
+pub use state_space_search::explore;
 
 /// The limits on the state space that [`explore`] searches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,9 @@ pub struct Bounds {
     /// That can happen after a reset (a delta that replaces the whole replica), until the key's new value
     /// arrives.
     pub may_hide: bool,
+    /// Whether one delta at a time may also be transferred in chunks. Any other transition can happen between two
+    /// chunks, and each chunk can come from another node.
+    pub chunks: bool,
 }
 
 /// The versions to which the modelled owner may raise its `gc_version` when it collects tombstones.
@@ -73,6 +76,7 @@ impl Default for Bounds {
             raises: GcRaisePolicy::ToNewest,
             expiry: false,
             may_hide: false,
+            chunks: false,
         }
     }
 }

@@ -22,27 +22,13 @@ use super::{Bounds, Counterexample, Invariant, SearchResult, SearchStats};
 /// If a value exceeds the limits documented in [`Bounds`].
 #[must_use]
 pub fn explore(bounds: Bounds) -> SearchResult {
-    run_search(bounds, None)
-}
-
-/// Explores like [`explore`], and also transfers one delta at a time in chunks. Any other transition can happen
-/// between two chunks, and each chunk can come from another node.
-///
-/// # Panics
-/// If a value exceeds the limits documented in [`Bounds`].
-#[must_use]
-pub fn explore_with_chunks(bounds: Bounds) -> SearchResult {
-    run_search(bounds, Some(ChunkedTransfers::default()))
-}
-
-fn run_search(bounds: Bounds, chunked_transfers: Option<ChunkedTransfers>) -> SearchResult {
     assert!(bounds.versions < 16 && bounds.delayed <= 2, "these bounds are too wide: {bounds:?}");
     assert!((1..=MAX_NON_OWNER_NODES).contains(&bounds.others), "these bounds are too wide: {bounds:?}");
     assert!(
         (1..=MAX_INCARNATIONS).contains(&usize::from(bounds.lives)),
         "these bounds are too wide: {bounds:?}"
     );
-    let mut search = BreadthFirstSearch::new(bounds, chunked_transfers);
+    let mut search = BreadthFirstSearch::new(bounds);
     let counterexample = search.run();
     let (replica_count, delta_count) = search.core.replica_and_delta_counts();
     let undecodable_deltas = search.core.undecodable_delta_count;
@@ -101,7 +87,8 @@ struct BreadthFirstSearch {
 }
 
 impl BreadthFirstSearch {
-    fn new(bounds: Bounds, chunked_transfers: Option<ChunkedTransfers>) -> Self {
+    fn new(bounds: Bounds) -> Self {
+        let chunked_transfers = bounds.chunks.then(ChunkedTransfers::default);
         let mut core = MemoizedCore::new(bounds);
         let owner = ModelOwner::new(&mut core);
         let mut search = Self {

@@ -22,7 +22,7 @@ pub struct Rule {
     /// The links that the fault affects.
     pub links: Links,
     /// The fault to inject on `links`.
-    pub trouble: LinkFault,
+    pub fault: LinkFault,
 }
 
 /// A set of directed links between simulated nodes.
@@ -147,22 +147,19 @@ impl ActiveRule {
     }
 
     pub(super) fn fault(&self) -> LinkFault {
-        self.rule.trouble
+        self.rule.fault
     }
 
     pub(super) fn is_cut(&self) -> bool {
-        self.rule.trouble == LinkFault::Cut
+        self.rule.fault == LinkFault::Cut
     }
 
     pub(super) fn affects_segments(&self) -> bool {
-        !matches!(
-            self.rule.trouble,
-            LinkFault::Duplicates(_) | LinkFault::Hold { .. } | LinkFault::Wait { .. }
-        )
+        !matches!(self.rule.fault, LinkFault::Duplicates(_) | LinkFault::Hold { .. } | LinkFault::Wait { .. })
     }
 
     pub(super) fn stream_fault(&self) -> Option<StreamFault> {
-        if let LinkFault::Streams(fault) = self.rule.trouble { Some(fault) } else { None }
+        if let LinkFault::Streams(fault) = self.rule.fault { Some(fault) } else { None }
     }
 
     pub(super) fn apply_to_datagram(
@@ -172,7 +169,7 @@ impl ActiveRule {
         effects: &mut DatagramFaultEffects,
     ) {
         let DatagramMetadata { sent_at, from, to, len } = datagram;
-        match self.rule.trouble {
+        match self.rule.fault {
             LinkFault::Cut => effects.is_lost = true,
             LinkFault::Loss(probability) => effects.is_lost |= sample_bernoulli(rng, probability),
             LinkFault::Bursts { begins, ends, loss } => {
@@ -221,7 +218,7 @@ mod tests {
     #[test]
     fn burst_loss_has_the_expected_rate_and_burst_length() {
         let bursts = LinkFault::Bursts { begins: PerMille(50), ends: PerMille(200), loss: PerMille(1_000) };
-        let mut rule = ActiveRule::new(Rule { links: Links::All, trouble: bursts });
+        let mut rule = ActiveRule::new(Rule { links: Links::All, fault: bursts });
         let mut rng = Rng::new(1);
         let losses: Vec<bool> = (0..50_000)
             .map(|_| {

@@ -62,7 +62,7 @@ impl ScenarioRunner<'_> {
             ("bottlenecks", network.limit_bandwidth(limit.links(), rate), effect)
         });
         let black_hole = limit.largest.map(|bytes| {
-            let rule = Rule { links: limit.links(), trouble: LinkFault::Largest(bytes) };
+            let rule = Rule { links: limit.links(), fault: LinkFault::Largest(bytes) };
             ("black holes", network.add_rule(rule), LinkEffect::Delays)
         });
         for (name, rule, effect) in bottleneck.into_iter().chain(black_hole) {

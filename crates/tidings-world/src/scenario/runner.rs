@@ -9,11 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use tidings_core::{Config, Mode, NodeId, SeedRule};
+use tidings_core::{Config, Mode, NodeId};
 
-use super::{
-    Action, Disturbance, LinkLimit, Measurements, Scenario, ScenarioFile, Setup, SharedWrite, Step, Topology,
-};
+use super::{Action, Disturbance, LinkLimit, Measurements, Scenario, SharedWrite, Step, Topology};
 use crate::RuleId;
 use crate::checker::{
     Checker, FaultAssumptions, MAX_PLAUSIBLE_SKEW_MS, Promise, StarvationCheck, Violation,
@@ -26,7 +24,7 @@ use crate::{Host, HostId, Simulation, TrafficCounts};
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
     /// The first invariant violation, which ended the run, or `None` if there was none.
-    pub broken: Option<Violation>,
+    pub violation: Option<Violation>,
     /// The counters of all network traffic during the run.
     pub counts: TrafficCounts,
     /// How often each action, fault and notable protocol event occurred, keyed by name.
@@ -40,53 +38,30 @@ pub struct Outcome {
     pub trace_hash: u64,
 }
 
-/// Runs `scenario` with the checker enabled, and returns the outcome.
-#[must_use]
-pub fn run(scenario: &Scenario) -> Outcome {
-    ScenarioRunner::new(scenario, Setup::default(), &[]).run()
-}
-
-/// Runs `scenario`, and returns the outcome together with the text [trace](Simulation::trace).
-#[must_use]
-pub fn run_with_trace(scenario: &Scenario) -> (Outcome, String) {
-    ScenarioRunner::new(scenario, Setup::default(), &[]).run_with_trace()
-}
-
-impl ScenarioFile {
-    fn runner(&self) -> ScenarioRunner<'_> {
-        let mut runner = ScenarioRunner::new(&self.scenario, self.setup, &self.links);
-        runner.sim.set_legacy_nodes(self.legacy_nodes.iter().copied().map(NodeIndex));
-        for limit in &self.links {
-            runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
-        }
-        for write in &self.shared_writes {
-            runner.sim.enable_shared_keys();
-            runner.schedule_after(Some(write.at), ScheduledTask::WriteShared(write.clone()));
-        }
-        runner
-    }
-
+impl Scenario {
     /// Runs the scenario without taking measurements, which is faster than [`run`](Self::run).
     #[must_use]
     pub fn run_unmeasured(&self) -> Outcome {
-        self.runner().run()
+        ScenarioRunner::new(self).run()
     }
 
     /// Runs the scenario, and returns the outcome together with measurements of the cluster's behaviour.
     #[must_use]
     pub fn run(&self) -> (Outcome, Measurements) {
-        let mut runner = self.runner();
+        let mut runner = ScenarioRunner::new(self);
         runner.sim.observer = Some(Box::default());
         let outcome = runner.run();
         let observer = runner.sim.observer.take().unwrap_or_default();
-        let measurements = observer.finish(&runner.sim, outcome.broken.is_none());
+        let measurements = observer.finish(&runner.sim, outcome.violation.is_none());
         (outcome, measurements)
     }
 
     /// Runs the scenario, and returns the outcome together with the text [trace](Simulation::trace).
     #[must_use]
     pub fn run_with_trace(&self) -> (Outcome, String) {
-        self.runner().run_with_trace()
+        let mut runner = ScenarioRunner::new(self);
+        runner.sim.enable_trace();
+        (runner.run(), runner.sim.trace().to_owned())
     }
 }
 
@@ -94,7 +69,6 @@ impl ScenarioFile {
 /// steps.
 pub(super) struct ScenarioRunner<'a> {
     pub(super) scenario: &'a Scenario,
-    setup: Setup,
     pub(super) sim: Simulation,
     /// Whether some fault has no duration, and therefore lasts until the fault phase ends.
     has_fault_without_duration: bool,
@@ -148,11 +122,12 @@ impl ScheduledTask {
 const STARTUP_WINDOW: Duration = Duration::from_millis(500);
 
 impl<'a> ScenarioRunner<'a> {
-    fn new(scenario: &'a Scenario, setup: Setup, links: &[LinkLimit]) -> Self {
+    fn new(scenario: &'a Scenario) -> Self {
         let mut sim = Simulation::new(scenario.seed);
         sim.network.latency = scenario.latency;
         sim.network.tail = scenario.tail;
-        sim.checker = Some(Box::new(Checker::new(derive_fault_assumptions(scenario, links))));
+        sim.set_legacy_nodes(scenario.legacy_nodes.iter().copied().map(NodeIndex));
+        sim.checker = Some(Box::new(Checker::new(derive_fault_assumptions(scenario))));
         // Only writes are allowed after the fault phase.
         let is_allowed = |step: &Step| step.at < scenario.chaos || step.action.is_write();
         let steps = scenario.steps.iter().enumerate().filter(|(_, step)| is_allowed(step));
@@ -162,9 +137,8 @@ impl<'a> ScenarioRunner<'a> {
             step.occurrence_times(phase_end)
                 .map(move |due_at| ((due_at, step_index), ScheduledTask::ExecuteStep(step_index)))
         });
-        Self {
+        let mut runner = Self {
             scenario,
-            setup,
             sim,
             has_fault_without_duration: !scenario.tail.is_zero(),
             schedule: occurrences.collect(),
@@ -175,7 +149,15 @@ impl<'a> ScenarioRunner<'a> {
             action_counts: BTreeMap::new(),
             steps_with_effect: BTreeSet::new(),
             steps_without_effect: BTreeSet::new(),
+        };
+        for limit in &scenario.links {
+            runner.schedule_after(Some(limit.at), ScheduledTask::LimitLinks(limit.clone()));
         }
+        for write in &scenario.shared_writes {
+            runner.sim.enable_shared_keys();
+            runner.schedule_after(Some(write.at), ScheduledTask::WriteShared(write.clone()));
+        }
+        runner
     }
 
     fn run(&mut self) -> Outcome {
@@ -189,25 +171,17 @@ impl<'a> ScenarioRunner<'a> {
                     promise: Promise::S10,
                     at: self.sim.now(),
                     place: None,
-                    what: message.to_owned(),
+                    description: message.to_owned(),
                 })
             }
         };
         self.build_outcome(violation)
     }
 
-    fn run_with_trace(mut self) -> (Outcome, String) {
-        self.sim.enable_trace();
-        (self.run(), self.sim.trace().to_owned())
-    }
-
-    /// Returns the protocol configuration for the next node that is added, including the settings from
-    /// the scenario's [`Setup`].
+    /// Returns the protocol configuration for the next node that is added.
     pub(super) fn node_config(&self) -> Config {
-        let seed_rule = if self.setup.seed_rule { SeedRule::NoSeedOrFewLive } else { SeedRule::NoSeed };
         let crash_watch = self.scenario.has_crash_watch_at(self.sim.nodes.len());
-        let Setup { rumor_datagrams, topic_datagrams, .. } = self.setup;
-        Config { seed_rule, crash_watch, rumor_datagrams, topic_datagrams, ..self.scenario.node_config() }
+        Config { crash_watch, ..self.scenario.node_config() }
     }
 
     fn run_phases(&mut self) {
@@ -259,7 +233,7 @@ impl<'a> ScenarioRunner<'a> {
         let idle_steps = self.steps_without_effect.difference(&self.steps_with_effect).copied().collect();
         let simulated = sim.now();
         let trace_hash = sim.trace_hash();
-        Outcome { broken: violation, counts, coverage, idle: idle_steps, simulated, trace_hash }
+        Outcome { violation, counts, coverage, idle: idle_steps, simulated, trace_hash }
     }
 
     /// Returns the CPU capacity that the nodes' shared host normally provides, as a share of one processor.
@@ -297,7 +271,7 @@ impl<'a> ScenarioRunner<'a> {
                 self.sim.nodes[node_index.0].neighbours = Some(neighbours);
             }
         }
-        self.run_schedule_until(self.setup.start);
+        self.run_schedule_until(self.scenario.start);
         for index in 0..self.scenario.nodes {
             // A `restart` step may have started the node early.
             if !self.sim.is_up(NodeIndex(index)) {
@@ -601,11 +575,11 @@ fn topology_slowdown_factor(scenario: &Scenario) -> u32 {
 
 /// Returns what the invariant checker may assume despite the faults in `scenario`, for example that no
 /// running node gets marked as unreachable.
-fn derive_fault_assumptions(scenario: &Scenario, links: &[LinkLimit]) -> FaultAssumptions {
+fn derive_fault_assumptions(scenario: &Scenario) -> FaultAssumptions {
     let max_harmless_delay = scenario.interval / 5;
     let is_network_benign = scenario.tail.is_zero()
         && scenario.latency.1 <= max_harmless_delay
-        && links.iter().filter_map(|link| link.latency).all(|(_, max)| max <= max_harmless_delay)
+        && scenario.links.iter().filter_map(|link| link.latency).all(|(_, max)| max <= max_harmless_delay)
         && scenario.shape == Topology::Full;
     let mut actions = scenario.steps.iter().map(|step| &step.action);
     // Nodes whose clocks are too far apart reject each other's generations, and of two processes with one

@@ -382,18 +382,16 @@ impl Action {
     /// Returns the network rules that the action adds to a cluster of `node_count` initial nodes. The list is
     /// empty for actions that affect nodes rather than links.
     pub(super) fn link_rules(&self, node_count: usize) -> Vec<Rule> {
-        let on_all_links = |fault| vec![Rule { links: Links::All, trouble: fault }];
-        let cut = |links| Rule { links, trouble: LinkFault::Cut };
+        let on_all_links = |fault| vec![Rule { links: Links::All, fault }];
+        let cut = |links| Rule { links, fault: LinkFault::Cut };
         let to_indices = |numbers: &[usize]| numbers.iter().copied().map(NodeIndex).collect::<Vec<_>>();
         match self {
             Self::Loss { share } => on_all_links(LinkFault::Loss(to_per_mille(*share))),
             Self::LossAt { nodes: lossy_nodes, share, way: direction } => {
                 let lossy_nodes = to_indices(lossy_nodes);
                 let fault = LinkFault::Loss(to_per_mille(*share));
-                let outgoing =
-                    Rule { links: Links::FromAny(lossy_nodes.iter().copied().collect()), trouble: fault };
-                let incoming =
-                    Rule { links: Links::ToAny(lossy_nodes.into_iter().collect()), trouble: fault };
+                let outgoing = Rule { links: Links::FromAny(lossy_nodes.iter().copied().collect()), fault };
+                let incoming = Rule { links: Links::ToAny(lossy_nodes.into_iter().collect()), fault };
                 match direction {
                     LossDirection::Both => vec![outgoing, incoming],
                     LossDirection::Out => vec![outgoing],

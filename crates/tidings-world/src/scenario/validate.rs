@@ -1,14 +1,14 @@
 //! Validates a scenario's settings and steps before it runs.
 //!
 //! Each error names the invalid field, its value and the allowed range. Generated scenarios can instead drop
-//! their invalid steps.
+//! their invalid parts.
 
 use std::fmt;
 use std::time::Duration;
 
-use tidings_core::{Key, SharedRecord, Topic};
+use tidings_core::{Config, Key, SharedRecord, Topic};
 
-use super::{Action, Scenario, ScenarioError, ScenarioFile, Step, Topology};
+use super::{Action, Scenario, ScenarioError, Step, Topology};
 
 /// The maximum of any duration in a scenario.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3_600);
@@ -43,16 +43,26 @@ impl Scenario {
                 ScenarioError::Step { number, name, at, what: field, given, bound: requirement }
             })?;
         }
+        self.validate_lists().map_err(to_range_error)?;
         self.node_config().check().map_err(|error| ScenarioError::Syntax(error.to_string()))
     }
 
-    /// Removes all steps that would fail validation.
-    pub fn drop_invalid_steps(&mut self) {
+    /// Removes all steps that would fail validation, and all other references to nodes and times that the
+    /// scenario lacks.
+    pub fn drop_invalid_parts(&mut self) {
         let mut steps = std::mem::take(&mut self.steps);
         let node_count =
             steps.iter().map(|step| step.action.added_node_count()).fold(self.nodes, usize::saturating_add);
         steps.retain(|step| self.validate_step_for_node_count(step, node_count).is_ok());
         self.steps = steps;
+
+        let node_count = self.total_node_count();
+        self.links.retain(|limit| limit.at < self.chaos);
+        let link_ends = self.links.iter_mut().flat_map(|limit| limit.from.iter_mut().chain(&mut limit.to));
+        for nodes in link_ends.chain([&mut self.legacy_nodes]) {
+            nodes.retain(|node| *node < node_count);
+        }
+        self.shared_writes.retain(|write| write.at < self.chaos && write.node < node_count);
     }
 
     fn validate_settings(&self) -> Result<(), InvalidValue> {
@@ -64,6 +74,22 @@ impl Scenario {
         }
         for (field, duration) in [("chaos", self.chaos), ("load", self.load), ("tail", self.tail)] {
             validate_duration(field, duration)?;
+        }
+        if !self.start.is_zero() && self.start >= self.chaos {
+            return invalid_value_error(
+                "start",
+                &humantime::format_duration(self.start),
+                "the nodes must start before the fault phase (`chaos`) ends",
+            );
+        }
+        for (field, budget) in
+            [("rumor-datagrams", self.rumor_datagrams), ("topic-datagrams", self.topic_datagrams)]
+        {
+            let range = Config::RUMOR_DATAGRAMS_RANGE;
+            if !range.contains(&budget) {
+                let requirement = format!("it must be from {} to {}", range.start(), range.end());
+                return invalid_value_error(field, &budget, requirement);
+            }
         }
         validate_latency("latency", self.latency)?;
         if let Some(drift) = self.drift.iter().find(|drift| drift.unsigned_abs() > 100_000) {
@@ -134,29 +160,11 @@ impl Scenario {
         validate_action_durations(action)?;
         validate_write(action)
     }
-}
 
-impl ScenarioFile {
-    /// Returns a copy with a smaller `scenario`, and without references to nodes and times that it lacks.
-    #[must_use]
-    pub fn with_scenario(&self, scenario: Scenario) -> Self {
-        let node_count = scenario.total_node_count();
-        let mut links = self.links.clone();
-        let mut legacy_nodes = self.legacy_nodes.clone();
-        links.retain(|limit| limit.at < scenario.chaos);
-        let link_ends = links.iter_mut().flat_map(|limit| limit.from.iter_mut().chain(&mut limit.to));
-        for nodes in link_ends.chain([&mut legacy_nodes]) {
-            nodes.retain(|node| *node < node_count);
-        }
-        let mut shared_writes = self.shared_writes.clone();
-        shared_writes.retain(|write| write.at < scenario.chaos && write.node < scenario.total_node_count());
-        Self { scenario, setup: self.setup, links, legacy_nodes, shared_writes }
-    }
-
-    pub(super) fn validate_lists(&self) -> Result<(), InvalidValue> {
-        let node_count = self.scenario.total_node_count();
+    fn validate_lists(&self) -> Result<(), InvalidValue> {
+        let node_count = self.total_node_count();
         for limit in &self.links {
-            if limit.at >= self.scenario.chaos {
+            if limit.at >= self.chaos {
                 let given = humantime::format_duration(limit.at);
                 return invalid_value_error("link.at", &given, "it must be within the fault phase (`chaos`)");
             }
@@ -173,7 +181,7 @@ impl ScenarioFile {
             validate_nodes("link.to", limit.to.as_deref().unwrap_or_default(), node_count)?;
         }
         for write in &self.shared_writes {
-            if write.at >= self.scenario.chaos {
+            if write.at >= self.chaos {
                 let given = humantime::format_duration(write.at);
                 return invalid_value_error(
                     "shared.at",

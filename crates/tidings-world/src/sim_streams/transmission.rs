@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn stream_stalls_while_its_path_drops_full_sized_packets() {
         let mut sim = Simulation::new(1);
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Largest(1_400) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Largest(1_400) });
         let (_, receiver) = start_transfer(&mut sim);
         sim.run(60 * SECOND);
         assert_eq!(take_bytes(&mut sim, receiver), 0);

@@ -25,15 +25,14 @@ pub(super) struct RunFigures {
 
 /// Runs the scenario in `path` with its own seed and the following ones. Fails if any run breaks a promise.
 pub(super) fn measure_runs(path: &Path, run_count: u16) -> Result<Vec<RunFigures>, CliError> {
-    let file = read_scenario(path)?;
+    let scenario = read_scenario(path)?;
     let measure = |&seed: &u64| {
-        let mut file = file.clone();
-        file.scenario.seed = seed;
-        let (outcome, measurements) = file.run();
-        fail_on_violation(&file.scenario, &outcome, &replay_command(&path.to_string_lossy(), Some(seed)))?;
-        Ok(RunFigures { is_late: is_late(&file.scenario, &measurements), values: figures(&measurements) })
+        let scenario = Scenario { seed, ..scenario.clone() };
+        let (outcome, measurements) = scenario.run();
+        fail_on_violation(&scenario, &outcome, &replay_command(&path.to_string_lossy(), Some(seed)))?;
+        Ok(RunFigures { is_late: is_late(&scenario, &measurements), values: figures(&measurements) })
     };
-    let seeds: Vec<_> = (0..run_count).map(|offset| file.scenario.seed.wrapping_add(offset.into())).collect();
+    let seeds: Vec<_> = (0..run_count).map(|offset| scenario.seed.wrapping_add(offset.into())).collect();
     let thread_count = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     thread::scope(|scope| {
         let threads: Vec<_> = seeds

@@ -70,7 +70,7 @@ pub(super) fn summarise_traffic(measurements: &Measurements) -> Vec<String> {
 }
 
 fn describe_convergence(outcome: &Outcome, measurements: &Measurements) -> String {
-    if let Some(violation) = &outcome.broken {
+    if let Some(violation) = &outcome.violation {
         let stop_reason = format!(
             "stopped after {} because promise {} was broken",
             format_duration(violation.at),

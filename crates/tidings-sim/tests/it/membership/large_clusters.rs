@@ -50,7 +50,7 @@ fn new_node_fetches_state_despite_a_seed_refusing_streams() {
     sim.network.latency = (SECOND / 1_000, SECOND / 100);
     let nodes = sim.start_with_known_members(600, &config());
     let links = Links::ToAny([nodes[0]].into());
-    sim.network.add_rule(Rule { links, trouble: LinkFault::Streams(StreamFault::Refused) });
+    sim.network.add_rule(Rule { links, fault: LinkFault::Streams(StreamFault::Refused) });
     let new_node = sim.start("newcomer", config(), &nodes[..1]);
     let has_all_members = |core: &tidings_core::Gossiper| core.member_counts()[0] == (MemberState::Live, 601);
     let join_times = sim.run_until_each(&[new_node], 5 * MINUTE, has_all_members);

@@ -93,7 +93,7 @@ fn restarting_cluster_does_not_wait_for_the_last_node_that_was_still_joined() {
     sim.run(5 * SECOND);
     sim.crash(late);
     let stall =
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Streams(StreamFault::Stalled) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Streams(StreamFault::Stalled) });
     sim.crash(first);
     sim.restart(first, DiskAfterCrash::Kept);
     sim.run_until(5 * SECOND, |sim| sim.core(first).is_joining()).expect("the straggler responds");

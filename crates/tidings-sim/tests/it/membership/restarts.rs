@@ -59,7 +59,7 @@ fn delay_links(
 ) -> tidings_sim::RuleId {
     let links = Links::from_to(senders.iter().copied(), receivers.iter().copied());
     let release_at = sim.now() + duration;
-    sim.network.add_rule(Rule { links, trouble: LinkFault::Wait { until: release_at } })
+    sim.network.add_rule(Rule { links, fault: LinkFault::Wait { until: release_at } })
 }
 
 /// Makes `node` leave gracefully, and then ends its process.

@@ -1,7 +1,7 @@
 //! A node that wakes from a long pause must not act on what it knew before.
 
 use tidings_core::{Config, EventKind, MemberState};
-use tidings_sim::scenario::ScenarioFile;
+use tidings_sim::scenario::Scenario;
 use tidings_sim::{NodeIndex, PausedDelivery, Simulation};
 
 use crate::sample::{Sample, sampled_test};
@@ -34,10 +34,10 @@ fn sleeper_causes_no_early_forgetting(sample: Sample) {
         include_str!("../regressions/sleeper-misses-a-departure.toml"),
         include_str!("../regressions/sleeper-wakes-before-its-network.toml"),
     ] {
-        let mut file = ScenarioFile::parse(text).unwrap();
+        let mut scenario = Scenario::parse(text).unwrap();
         for seed in 1..=sample.pick(10, 200) {
-            file.scenario.seed = seed;
-            assert_eq!(file.run_unmeasured().broken, None, "seed {seed}");
+            scenario.seed = seed;
+            assert_eq!(scenario.run_unmeasured().violation, None, "seed {seed}");
         }
     }
 }

@@ -89,7 +89,7 @@ fn poll_until(
 
 fn cut_one_way(sim: &mut Simulation, senders: &[NodeIndex], receivers: &[NodeIndex]) -> RuleId {
     let links = Links::from_to(senders.iter().copied(), receivers.iter().copied());
-    sim.network.add_rule(Rule { links, trouble: LinkFault::Cut })
+    sim.network.add_rule(Rule { links, fault: LinkFault::Cut })
 }
 
 #[test]

@@ -181,7 +181,7 @@ fn lossy_node_causes_no_false_positives() {
     let (mut sim, nodes) = lan_cluster(10, 100, &config());
     let started_at = sim.moment();
     let links = Links::from_to([nodes[0]], nodes.iter().copied());
-    sim.network.add_rule(Rule { links, trouble: LinkFault::Loss(PerMille(800)) });
+    sim.network.add_rule(Rule { links, fault: LinkFault::Loss(PerMille(800)) });
     sim.run(300 * SECOND);
     assert_eq!(count_false_positives(&sim, &nodes[..1], started_at), 0);
 }
@@ -195,7 +195,7 @@ fn intermittent_inbound_loss_does_not_cause_flapping() {
     let started_at = sim.moment();
     for _ in 0..3 {
         let links = Links::from_to(nodes.iter().copied(), nodes[..5].iter().copied());
-        let rule = sim.network.add_rule(Rule { links, trouble: LinkFault::Cut });
+        let rule = sim.network.add_rule(Rule { links, fault: LinkFault::Cut });
         sim.run(20 * SECOND);
         sim.network.remove_rule(rule);
         sim.run(20 * SECOND);

@@ -13,7 +13,7 @@ fn node_shrinks_datagrams_on_a_low_mtu_path() {
         let config = Config { datagram: 8_900, ..config() };
         let mut sim = Simulation::new(seed);
         let mut nodes = start_cluster(&mut sim, 4, &config);
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Largest(mtu) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Largest(mtu) });
         let value = "x".repeat(200);
         let keys: Vec<_> = (0..20).map(|index| format!("key-{index}")).collect();
         let pairs: Vec<_> = keys.iter().map(|key| (key.as_str(), value.as_str())).collect();
@@ -41,7 +41,7 @@ fn healed_outage_is_not_blamed_on_the_datagram_size() {
             let victim = [nodes[1]].into();
             let links = if outage % 2 == 0 { Links::ToAny(victim) } else { Links::FromAny(victim) };
             let value_len = if seed % 4 == 3 { 20_000 } else { 800 };
-            let rule = sim.network.add_rule(Rule { links, trouble: LinkFault::Cut });
+            let rule = sim.network.add_rule(Rule { links, fault: LinkFault::Cut });
             for &node in &nodes[..2] {
                 sim.set(node, &format!("key-{outage}"), &ballast(0, value_len));
             }
@@ -66,8 +66,7 @@ fn one_value_reveals_a_path_that_drops_large_datagrams() {
         let mut sim = Simulation::new(seed);
         let nodes = start_cluster(&mut sim, node_count, &config());
         sim.network.streams = StreamFault::Stalled;
-        sim.network
-            .add_rule(Rule { links: Links::ToAny([nodes[1]].into()), trouble: LinkFault::Largest(600) });
+        sim.network.add_rule(Rule { links: Links::ToAny([nodes[1]].into()), fault: LinkFault::Largest(600) });
         sim.set(nodes[0], "key", &ballast(0, 800));
         sim.run_until(MINUTE, Simulation::has_converged).expect("the value arrives");
         let expected = [(sim.name(nodes[1]).clone(), 512)];
@@ -82,7 +81,7 @@ fn one_value_reveals_a_path_that_drops_large_datagrams() {
 fn many_nodes_join_over_low_mtu_paths() {
     for seed in [0, 3] {
         let mut sim = Simulation::new(seed);
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Largest(576) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Largest(576) });
         let start_node = |index: usize| {
             sim.start(&format!("a-node-with-a-long-name-{index}"), config(), &[NodeIndex(0)][..index.min(1)])
         };
@@ -108,7 +107,7 @@ fn lost_large_probes_do_not_make_a_peer_outdated(sample: Sample) {
         }
         sim.run(45 * SECOND);
         for links in [Links::FromAny([nodes[0]].into()), Links::ToAny([nodes[0]].into())] {
-            sim.network.add_rule(Rule { links, trouble: LinkFault::Largest(746) });
+            sim.network.add_rule(Rule { links, fault: LinkFault::Largest(746) });
         }
         sim.network.streams = StreamFault::Stalled;
 
@@ -166,7 +165,7 @@ fn values_keep_arriving_across_path_mtu_rediscovery() {
     for (mtu, value_len) in [(1_100, 20_000), (600, 700)] {
         let mut sim = Simulation::new(4);
         let nodes = start_cluster(&mut sim, 2, &config());
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Largest(mtu) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Largest(mtu) });
         sim.network.streams = StreamFault::Stalled;
         for color in ["green", "red"] {
             sim.set(nodes[0], "certificate", &ballast(0, value_len));

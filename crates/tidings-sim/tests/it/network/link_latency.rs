@@ -1,28 +1,28 @@
 //! Links with a latency of their own, with which a scenario describes regions.
 
-use tidings_sim::scenario::{ScenarioError, ScenarioFile};
+use tidings_sim::scenario::{Scenario, ScenarioError};
 
-fn pair(links: &str, steps: &str) -> Result<ScenarioFile, ScenarioError> {
-    ScenarioFile::parse(&format!(
+fn pair(links: &str, steps: &str) -> Result<Scenario, ScenarioError> {
+    Scenario::parse(&format!(
         "name = 'x'\nnodes = 2\nchaos = '40s'\nlatency = ['1ms', '1ms']\nlink = [{links}]\nstep = [{steps}]"
     ))
 }
 
-fn write_millis(file: &ScenarioFile) -> Vec<u128> {
-    let (outcome, measurements) = file.run();
-    assert_eq!(outcome.broken, None);
+fn write_millis(scenario: &Scenario) -> Vec<u128> {
+    let (outcome, measurements) = scenario.run();
+    assert_eq!(outcome.violation, None);
     measurements.writes.iter().map(|write| write.took.unwrap().as_millis()).collect()
 }
 
 #[test]
 fn the_latest_latency_applies_in_its_direction_while_it_lasts() {
-    let file = pair(
+    let scenario = pair(
         "{ from = [0], latency = ['50ms', '50ms'] }, { at = '15s', for = '10s', to = [1], latency = ['80ms', '80ms'] }",
         "{ at = '5s', do = 'set', node = 1, key = 'k' }, { at = '10s', every = '10s', do = 'set', node = 0, key = 'k' }",
     )
     .unwrap();
-    assert_eq!(write_millis(&file), [1, 50, 80, 50]);
-    assert_eq!(ScenarioFile::parse(&file.to_toml()), Ok(file));
+    assert_eq!(write_millis(&scenario), [1, 50, 80, 50]);
+    assert_eq!(Scenario::parse(&scenario.to_toml()), Ok(scenario));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Distance and light packet loss must not be mistaken for a full link, or let bulk data delay small writes.
 
 use tidings_core::MessageCodec;
-use tidings_sim::scenario::ScenarioFile;
+use tidings_sim::scenario::Scenario;
 use tidings_sim::{PerMille, Simulation, ballast};
 
 use crate::{SECOND, config, offset_seed, start_cluster};
@@ -27,11 +27,11 @@ fn nearly_idle_links_do_not_count_as_congested() {
 
 #[test]
 fn bulk_data_of_distant_owners_hardly_delays_a_small_write() {
-    let mut file =
-        ScenarioFile::parse(include_str!("../../../../../scenarios/ordinary/mixed-writes.toml")).unwrap();
-    file.scenario.seed = offset_seed(1);
-    let (outcome, measurements) = file.run();
-    assert_eq!(outcome.broken, None);
+    let mut scenario =
+        Scenario::parse(include_str!("../../../../../scenarios/ordinary/mixed-writes.toml")).unwrap();
+    scenario.seed = offset_seed(1);
+    let (outcome, measurements) = scenario.run();
+    assert_eq!(outcome.violation, None);
     let [at_rest, beside_bulk] = ["at-rest", "beside-bulk"].map(|key| {
         let writes = measurements.writes.iter().filter(|write| write.key == key);
         writes.map(|write| write.took.unwrap()).max().unwrap()

@@ -1,7 +1,7 @@
 //! Shared keys: the rules SK1 to SK7, the limits, and the number of keepers in a large cluster.
 
 use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
-use tidings_sim::swarm::generate_scenario_file;
+use tidings_sim::swarm::generate_scenario;
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 
 use crate::sample::{Sample, sampled_test};
@@ -99,9 +99,10 @@ fn records_that_are_saved_together_reach_every_node_together() {
 }
 
 fn random_scenarios_keep_the_promises(sample: Sample) {
-    let files = (9_000_000..).map(generate_scenario_file).filter(|file| !file.shared_writes.is_empty());
-    for file in files.take(sample.pick(8, 40)) {
-        assert_eq!(file.run_unmeasured().broken, None, "{}", file.scenario.name);
+    let scenarios =
+        (9_000_000..).map(generate_scenario).filter(|scenario| !scenario.shared_writes.is_empty());
+    for scenario in scenarios.take(sample.pick(8, 40)) {
+        assert_eq!(scenario.run_unmeasured().violation, None, "{}", scenario.name);
     }
 }
 sampled_test!(random_scenarios_keep_the_promises);

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, ExtendedConfig, Key, SharedWriteState};
-use tidings_sim::scenario::ScenarioFile;
+use tidings_sim::scenario::Scenario;
 use tidings_sim::{Links, NodeIndex, PausedDelivery, PerMille, Simulation};
 
 use crate::{MINUTE, SECOND, config, offset_seed, start_cluster, value_text};
@@ -162,14 +162,14 @@ fn publishers_with_large_writes(publisher_count: usize, message_spacing: &str) -
 #[test]
 fn offers_and_requests_together_stay_within_the_limit_of_each_peer() {
     for spacing in ["4ms", "1ms"] {
-        let (_, measurements) = ScenarioFile::parse(&publishers_with_large_writes(3, spacing)).unwrap().run();
+        let (_, measurements) = Scenario::parse(&publishers_with_large_writes(3, spacing)).unwrap().run();
         assert_eq!(measurements.traffic.counts.refused, 0, "with a message every {spacing}");
     }
 }
 
 #[test]
 fn pushes_continue_between_large_writes() {
-    let (_, measurements) = ScenarioFile::parse(&publishers_with_large_writes(1, "2ms")).unwrap().run();
+    let (_, measurements) = Scenario::parse(&publishers_with_large_writes(1, "2ms")).unwrap().run();
     let counts = measurements.traffic.counts;
     assert!(counts.ack2s > 3_600 && counts.asks < 600, "{counts:?}");
 }
@@ -178,7 +178,7 @@ fn pushes_continue_between_large_writes() {
 fn early_offers_are_not_batched_again_by_the_nodes_that_relay_them() {
     let text = "name = 'x'\nnodes = 5\nchaos = '13s'\nlatency = ['200us', '1ms']
         step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 2000, every = '10ms' }]";
-    let (_, measurements) = ScenarioFile::parse(text).unwrap().run();
+    let (_, measurements) = Scenario::parse(text).unwrap().run();
     let slowest = measurements.writes.iter().map(|write| write.took.unwrap()).max().unwrap();
     assert!(slowest < 20 * MILLISECOND, "{slowest:?}");
 }
@@ -289,7 +289,7 @@ fn late_receipts_of_distant_peers_do_not_stop_pushes() {
     let text = "name = 'x'\nnodes = 4\nchaos = '15s'\nlatency = ['1ms', '1ms']
         link = [{ to = [2], latency = ['42ms', '42ms'] }, { to = [3], latency = ['145ms', '145ms'] }]
         step = [{ at = '10s', do = 'set', node = 0, key = 'k', bytes = 64, every = '10ms' }]";
-    let (_, measurements) = ScenarioFile::parse(text).unwrap().run();
+    let (_, measurements) = Scenario::parse(text).unwrap().run();
     let counts = measurements.traffic.counts;
     assert!(counts.ack2s >= 3 * 490, "{counts:?}");
 }

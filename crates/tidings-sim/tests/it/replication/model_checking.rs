@@ -9,7 +9,7 @@ use tidings_core::{
     ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
     NodeName, Replica, StateSize, Value, Version,
 };
-use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore, explore_with_chunks};
+use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore};
 
 use crate::sample::{Sample, sampled_test};
 
@@ -30,6 +30,7 @@ const PARTIAL_GC_BOUNDS: Bounds = Bounds {
     raises: GcRaisePolicy::ToAny,
     expiry: false,
     may_hide: false,
+    chunks: false,
 };
 
 /// The result of model checking an owner that restarts once, with or without its saved state.
@@ -131,7 +132,7 @@ fn chunked_transfers_violate_no_invariant(sample: Sample) {
         Bounds { versions: 3, lives: sample.pick(2, 3), ..Bounds::default() },
         Bounds { versions: 2, lives: 2, expiry: true, ..Bounds::default() },
     ] {
-        let search = explore_with_chunks(bounds);
+        let search = explore(Bounds { chunks: true, ..bounds });
         println!("{bounds:?}: {} states", search.states);
         assert_invariants_hold(&search);
         assert!(search.states > explore(bounds).states, "no state has a shadow replica");
@@ -241,7 +242,7 @@ fn invariants_hold_within_wider_bounds() {
         assert_invariants_hold(&search);
     }
     for bounds in [Bounds { versions: 5, ..bounds }, Bounds { versions: 4, lives: 2, ..bounds }] {
-        assert_invariants_hold(&explore_with_chunks(bounds));
+        assert_invariants_hold(&explore(Bounds { chunks: true, ..bounds }));
     }
 }
 
@@ -323,7 +324,7 @@ fn sample_delta(generation: u64, after_version: Option<u64>, through: u64, gc_ve
 mod planted {
     use tidings_core::{PlantedFault, plant};
 
-    use super::{Bounds, Invariant, explore, explore_with_chunks};
+    use super::{Bounds, Invariant, explore};
 
     fn assert_fault_detected(fault: PlantedFault, invariant: Invariant) {
         let bounds = Bounds { versions: 4, ..Bounds::default() };
@@ -395,7 +396,7 @@ mod planted {
             (PlantedFault::ContinuesShadowAcrossCollection, Invariant::NoResurrection),
         ] {
             plant(Some(fault));
-            let search = explore_with_chunks(Bounds::default());
+            let search = explore(Bounds { chunks: true, ..Bounds::default() });
             plant(None);
             let counterexample = search.broken.unwrap_or_else(|| panic!("{fault:?} is not found"));
             assert_eq!(counterexample.promise, invariant, "{fault:?}:\n{counterexample}");

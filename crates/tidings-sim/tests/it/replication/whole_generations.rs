@@ -88,8 +88,8 @@ fn restart_with_unchanged_keys_causes_one_event_on_any_path(sample: Sample) {
     for (seed, fault) in (0..).zip(faults) {
         for key_count in [KEY_COUNT, sample.pick(500, 2_000)] {
             let mut sim = start_with_keys(seed, key_count, &durable_config());
-            if let Some(trouble) = fault {
-                sim.network.add_rule(Rule { links: Links::All, trouble });
+            if let Some(fault) = fault {
+                sim.network.add_rule(Rule { links: Links::All, fault });
             }
             let start = sim.now();
             restart(&mut sim, DiskAfterCrash::Kept);
@@ -314,7 +314,7 @@ fn departed_owner_that_is_fetched_in_pieces_is_not_forgotten_early() {
     let mut sim = start_with_keys(14, KEY_COUNT, &config);
     restart(&mut sim, DiskAfterCrash::Kept);
     settle(&mut sim);
-    sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Streams(StreamFault::Refused) });
+    sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Streams(StreamFault::Refused) });
     sim.leave(OWNER);
     sim.run(5 * SECOND);
     let new_node = sim.start("new", config, &[PEER]);
@@ -330,7 +330,7 @@ fn pieces_from_a_relay_introduce_a_running_owner_as_live_and_a_dead_one_as_unrea
         restart(&mut sim, DiskAfterCrash::Kept);
         settle(&mut sim);
         sim.run(5 * SECOND);
-        sim.network.add_rule(Rule { links: Links::All, trouble: LinkFault::Streams(StreamFault::Refused) });
+        sim.network.add_rule(Rule { links: Links::All, fault: LinkFault::Streams(StreamFault::Refused) });
         if !is_running {
             sim.lose_machine(OWNER);
             sim.run(10 * SECOND);

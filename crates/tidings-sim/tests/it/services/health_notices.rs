@@ -32,8 +32,8 @@ fn write_large_values(sim: &mut Simulation) {
     sim.run(2 * SECOND);
 }
 
-fn disturb_observer(sim: &mut Simulation, trouble: LinkFault) {
-    sim.network.add_rule(Rule { links: Links::between([OWNER, RELAY], [OBSERVER]), trouble });
+fn disturb_observer(sim: &mut Simulation, fault: LinkFault) {
+    sim.network.add_rule(Rule { links: Links::between([OWNER, RELAY], [OBSERVER]), fault });
 }
 
 fn lookup(sim: &Simulation) -> Option<String> {

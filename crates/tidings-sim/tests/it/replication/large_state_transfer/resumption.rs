@@ -78,7 +78,7 @@ fn source_with_later_writes_continues_a_reset() {
         assert_runs_within(100 * SECOND, |sim| {
             let nodes @ [owner, relay, viewer] = start_with_slow_viewer(sim);
             sim.network.streams = streams;
-            let cut = Rule { links: Links::from_to([relay], [viewer]), trouble: LinkFault::Cut };
+            let cut = Rule { links: Links::from_to([relay], [viewer]), fault: LinkFault::Cut };
             let cut = sim.network.add_rule(cut);
             restart_with_marker(sim, owner);
             let time = time_until_marker(sim, nodes, |sim, second| match second {
@@ -168,7 +168,7 @@ fn path_that_drops_large_packets_costs_one_stall_timeout() {
         let nodes = start_cluster(sim, 5, &config());
         sim.run(20 * SECOND);
         let links = Links::ToAny([nodes[0]].into());
-        sim.network.add_rule(Rule { links, trouble: LinkFault::Largest(950) });
+        sim.network.add_rule(Rule { links, fault: LinkFault::Largest(950) });
         sim.set(nodes[4], "large", &ballast(0, 7_400));
         sim.run(2 * SECOND);
         sim.network.partition(&nodes[..4], &nodes[4..]);
@@ -180,8 +180,8 @@ fn path_that_drops_large_packets_costs_one_stall_timeout() {
 /// Datagrams skip the overwritten versions. That must not end each fetch before its stream can time out.
 #[test]
 fn large_value_that_keeps_changing_arrives_although_streams_stall() {
-    let outcome = tidings_sim::swarm::generate_scenario_file(8_802_807).run_unmeasured();
-    assert_eq!(outcome.broken, None);
+    let outcome = tidings_sim::swarm::generate_scenario(8_802_807).run_unmeasured();
+    assert_eq!(outcome.violation, None);
 }
 
 fn random_loss_does_not_throttle_pieces(sample: Sample) {

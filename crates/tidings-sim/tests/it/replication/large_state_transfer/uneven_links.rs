@@ -85,10 +85,8 @@ fn seeds_that_drop_full_sized_packets_do_not_delay_a_join() {
     assert_always_within(5 * SECOND, |sim, run| {
         let seeds = start_seeds(sim, 4);
         let bad_seeds = seeds.iter().copied().filter(|seed| seed.0 != run % 4);
-        sim.network.add_rule(Rule {
-            links: Links::FromAny(bad_seeds.collect()),
-            trouble: LinkFault::Largest(1_300),
-        });
+        sim.network
+            .add_rule(Rule { links: Links::FromAny(bad_seeds.collect()), fault: LinkFault::Largest(1_300) });
         join_time(sim, &seeds)
     });
 }
@@ -104,7 +102,7 @@ fn catch_up_time_after_collection(
     let gc_version =
         |sim: &Simulation, node| sim.core(node).replica(sim.name(owner).id()).unwrap().gc_version();
     let old_gc_version = gc_version(sim, owner);
-    let outage = sim.network.add_rule(Rule { links: bad_links.clone(), trouble: LinkFault::Cut });
+    let outage = sim.network.add_rule(Rule { links: bad_links.clone(), fault: LinkFault::Cut });
     sim.delete(owner, "key-0");
     sim.run_until(MINUTE, |sim| gc_version(sim, owner) > old_gc_version)?;
     sim.set(owner, "later", "value");

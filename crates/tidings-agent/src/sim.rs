@@ -7,7 +7,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use tidings_api::error::CliError;
 use tidings_api::text_format::escape_for_terminal;
-use tidings_sim::checker::Violation;
+use tidings_sim::internal::Violation;
 
 mod compare;
 mod fuzz;

@@ -1,4 +1,5 @@
-//! Experiments that compare measured gossip behaviour with the values that the literature predicts.
+//! Experiments that compare measured gossip behaviour with the values that the literature predicts. This crate is
+//! internal and may change in any release, so use it as `tidings_sim::lab`.
 //!
 //! Each [`Experiment`] produces [`Findings`]: rows of measured and expected values, and charts. Most
 //! experiments run a small model of one idea from one paper, with up to a million nodes. Some also run the

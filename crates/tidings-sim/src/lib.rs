@@ -6,8 +6,8 @@
 //! the order in which they were scheduled. All randomness derives from one seed, so the same seed gives the
 //! same [trace](Simulation::trace), byte for byte, on every machine.
 //!
-//! The [`swarm`] module generates random fault scenarios, and [`lab`] compares measurements with the
-//! literature.
+//! The [`scenario`] module runs scripted faults, [`model`] checks replication exhaustively, and [`lab`] compares
+//! measurements with the literature.
 //!
 //! ```
 //! use std::time::Duration;
@@ -22,12 +22,14 @@
 //! assert!(elapsed.is_some());
 //! ```
 
-pub mod swarm;
+#[doc(hidden)]
+pub mod internal;
+
+mod swarm;
 
 pub use tidings_lab as lab;
-pub use tidings_services::spread_model;
 pub use tidings_world::{
     CapturedDatagram, DiskAfterCrash, Host, HostId, LinkFault, Links, Network, NodeIndex, PausedDelivery,
     PerMille, RequestAnswer, Rule, RuleId, Simulation, StreamFault, SubscriberId, TrafficCounts, ballast,
-    checker, model, scenario,
+    model, scenario,
 };

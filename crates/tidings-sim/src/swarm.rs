@@ -18,4 +18,4 @@ mod uneven_link_faults;
 
 pub use campaign::{Campaign, FailingSeed, Report, Shard};
 pub use scenario_generator::generate_scenario;
-pub use shrink::shrink;
+use shrink::shrink;

@@ -1,5 +1,6 @@
 //! A deterministic simulator for the Tidings protocol: a virtual clock, an event queue, simulated hosts, the
-//! network between them, and a checker that verifies the protocol's promises after every step.
+//! network between them, and a checker that verifies the protocol's promises after every step. This crate is
+//! internal and may change in any release, so depend on `tidings-sim` instead.
 //!
 //! A [`Simulation`] runs many instances of the real protocol core, and every message passes through the real
 //! encoder and decoder. All events come from one queue that is ordered by time, and events with equal times

@@ -335,14 +335,10 @@ pub mod defaults {
     pub(super) fn max_datagram_bytes() -> usize {
         1_200
     }
-    /// Returns the default limit on one node's state, in bytes.
-    #[must_use]
-    pub fn max_bytes() -> usize {
+    pub(super) fn max_bytes() -> usize {
         agent_config().max_bytes
     }
-    /// Returns the default maximum number of nodes that each node may know.
-    #[must_use]
-    pub fn max_nodes() -> usize {
+    pub(super) fn max_nodes() -> usize {
         agent_config().max_nodes
     }
     /// Returns the default time for which tombstones are kept.

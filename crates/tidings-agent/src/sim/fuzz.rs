@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::format_count;
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
-use tidings_sim::checker::ALLOWANCE_PREFIX;
-use tidings_sim::swarm::{Campaign, FailingSeed, Report, Shard};
+use tidings_sim::internal::{ALLOWANCE_PREFIX, Campaign, FailingSeed, Report, Shard};
 
 use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, violation_json};
 

@@ -17,8 +17,8 @@ use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, parse_duration_
 use tidings_api::text_format::escape_for_terminal;
 use tidings_api::user_input::{check_toml_size, decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
+use tidings_sim::internal::generate_scenario;
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError};
-use tidings_sim::swarm;
 
 use super::{ALL_PROMISES_KEPT, event_label, format_trace_hash, format_violation, violation_json};
 
@@ -263,7 +263,7 @@ fn long_trace_note(event_count: usize) -> Option<String> {
 /// Runs `tidings sim replay`.
 pub(crate) fn replay(args: &ReplayArgs) -> Result<(), CliError> {
     let mut scenario = match args.what.parse() {
-        Ok(fuzz_seed) if args.seed.is_none() => swarm::generate_scenario(fuzz_seed),
+        Ok(fuzz_seed) if args.seed.is_none() => generate_scenario(fuzz_seed),
         Ok(_) => {
             let message = format!(
                 "--seed applies only to a scenario file, but {} is itself a random seed (a number \

@@ -65,7 +65,7 @@ pub struct FailingSeed {
     /// A scenario that violates the same invariant as this seed's scenario. For the first three failures of a
     /// campaign it is a minimised version. For later failures it is the original scenario.
     pub scenario: Scenario,
-    /// Whether `scenario` has been minimised with [`shrink()`].
+    /// Whether `scenario` has been minimised.
     pub is_shrunk: bool,
 }
 

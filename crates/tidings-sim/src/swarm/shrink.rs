@@ -16,7 +16,7 @@ const MAX_SHRINK_ATTEMPTS: usize = 800;
 /// again, and finally shortens durations. It calls `still_fails` at most 800 times, and returns `scenario`
 /// unchanged if no variant fails.
 #[must_use]
-pub fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
+pub(super) fn shrink(scenario: Scenario, still_fails: &dyn Fn(&Scenario) -> bool) -> Scenario {
     let mut shrinker =
         Shrinker { smallest_failing_scenario: scenario, still_fails, attempts_left: MAX_SHRINK_ATTEMPTS };
     shrinker.drop_steps();

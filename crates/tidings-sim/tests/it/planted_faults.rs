@@ -4,9 +4,8 @@
 //! scenario must expose that fault within 1,500 seeds. Test names start with the promise's number.
 
 use tidings_core::{PlantedFault, plant};
-use tidings_sim::checker::Promise;
+use tidings_sim::internal::{Promise, generate_scenario};
 use tidings_sim::scenario::Scenario;
-use tidings_sim::swarm::generate_scenario;
 
 /// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
 const MAX_SEEDS_PER_FAULT: u64 = 1_500;

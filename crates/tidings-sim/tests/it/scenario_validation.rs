@@ -1,7 +1,7 @@
 //! Validation of scenario files: each kind of mistake is rejected with an error that explains it.
 
+use tidings_sim::internal::generate_scenario;
 use tidings_sim::scenario::Scenario;
-use tidings_sim::swarm::generate_scenario;
 
 fn scenario_with_extra_toml(extra_toml: &str) -> String {
     format!("name = \"x\"\nnodes = 3\nchaos = \"10s\"\n{extra_toml}\n")

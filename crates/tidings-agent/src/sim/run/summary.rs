@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 use tidings_core::{RequestOutcome, UnansweredReason};
 use tidings_sim::NodeIndex;
-use tidings_sim::checker::Promise;
+use tidings_sim::internal::Promise;
 use tidings_sim::scenario::{
     CrashDetection, Disturbance, Measurements, Outcome, RequestResult, Scenario, Traffic, WriteSpread,
 };

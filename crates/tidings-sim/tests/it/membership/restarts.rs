@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, EventKind, Generation, MemberState, Mode, NodeName, Rng};
-use tidings_sim::checker::Violation;
+use tidings_sim::internal::Violation;
 use tidings_sim::{
     DiskAfterCrash, LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast,
 };

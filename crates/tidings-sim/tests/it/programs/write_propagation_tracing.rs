@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidings_core::{ArrivalPath, Config, EventKind, NodeName, QueryReply, TraceArrival};
-use tidings_sim::spread_model::SpreadModel;
+use tidings_services::spread_model::SpreadModel;
 use tidings_sim::{NodeIndex, Simulation};
 
 use crate::{MINUTE, SECOND, config};

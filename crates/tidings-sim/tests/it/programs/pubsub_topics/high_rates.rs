@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidings_core::{Config, PlantedFault, PublishError, WriteError, plant};
-use tidings_sim::checker::Promise;
+use tidings_sim::internal::Promise;
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, Simulation, StreamFault, SubscriberId};
 
 use super::{

@@ -164,7 +164,7 @@ fn oversized_peer_state_does_not_block_joining() {
 /// Only the node with the low limit still considers the departed owner live, so no other node probes it.
 #[test]
 fn rejected_owner_that_has_left_is_dropped_from_lookups() {
-    let outcome = tidings_sim::swarm::generate_scenario(8_804_968).run_unmeasured();
+    let outcome = tidings_sim::internal::generate_scenario(8_804_968).run_unmeasured();
     assert_eq!(outcome.violation, None);
 }
 

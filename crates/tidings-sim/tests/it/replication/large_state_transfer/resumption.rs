@@ -180,7 +180,7 @@ fn path_that_drops_large_packets_costs_one_stall_timeout() {
 /// Datagrams skip the overwritten versions. That must not end each fetch before its stream can time out.
 #[test]
 fn large_value_that_keeps_changing_arrives_although_streams_stall() {
-    let outcome = tidings_sim::swarm::generate_scenario(8_802_807).run_unmeasured();
+    let outcome = tidings_sim::internal::generate_scenario(8_802_807).run_unmeasured();
     assert_eq!(outcome.violation, None);
 }
 

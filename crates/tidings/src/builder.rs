@@ -17,8 +17,6 @@ pub(crate) mod runtime_settings;
 
 mod protocol_tuning;
 
-mod simulation_settings;
-
 pub(crate) mod safety_checks;
 
 pub(crate) mod starting_node;
@@ -95,8 +93,8 @@ pub struct Builder {
     has_shared_keys: bool,
     are_seeds_hosts: bool,
     renamed_from: Option<String>,
-    rng_seed: Option<u64>,
-    packet_loss: f64,
+    pub(crate) rng_seed: Option<u64>,
+    pub(crate) packet_loss: f64,
     request_handler: Option<ChangeRequestHandler>,
     /// The metadata that the node publishes about itself, such as its zone and weight.
     node_description: NodeDescription,
@@ -117,8 +115,8 @@ pub struct Builder {
     installation_dir: Option<PathBuf>,
     has_dedicated_thread: bool,
     warns_of_blocked_runtime: bool,
-    network: Option<Network>,
-    transport: Option<SingleUseTransport>,
+    pub(crate) network: Option<Network>,
+    pub(crate) transport: Option<SingleUseTransport>,
 }
 
 impl Builder {

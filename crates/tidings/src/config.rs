@@ -9,4 +9,4 @@ pub use tidings_core::{
 
 #[cfg(feature = "encryption")]
 pub use crate::encryption::key_file::{fingerprints, random_key};
-pub use crate::seeds::parse_address;
+pub use crate::net::parse_address;

@@ -12,8 +12,10 @@
 //! [`Node::status`]: crate::Node::status
 //! [`Node::trace`]: crate::Node::trace
 
+mod contested_names;
 pub(crate) mod doctor;
 pub(crate) mod gossip_exchange_log;
+pub(crate) mod node_methods;
 mod runtime_stalls;
 pub(crate) mod seed_contacts;
 pub(crate) mod socket_errors;

@@ -33,10 +33,9 @@
 mod damage_report;
 #[cfg(test)]
 mod fake;
-mod file_formats;
-mod file_system;
+pub(crate) mod file_formats;
+pub(crate) mod file_system;
 pub mod fsync;
-pub(crate) mod installation;
 mod journal;
 mod lock;
 pub mod permissions;
@@ -66,20 +65,20 @@ use lock::DirectoryLock;
 pub(crate) use preflight_check::check_data_dir_usable;
 use vanished_files::SavedCopy;
 
-const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
-const PEER_ADDRESSES_FILE: &str = "peers";
+pub(crate) const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
+pub(crate) const PEER_ADDRESSES_FILE: &str = "peers";
 const MEMBER_NAMES_FILE: &str = "members";
 const DEPARTED_NAMES_FILE: &str = "departed";
 const GONE_SEEDS_FILE: &str = "gone-seeds";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
-const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
 /// node's name and the changes themselves (whose size the protocol core estimates) are counted separately.
 const CHANGE_SET_OVERHEAD_BYTES: usize = 64;
 /// The start of the name of a subdirectory with shared keys. Eight hexadecimal digits follow it.
 pub(crate) const SHARED_MAP_DIR_PREFIX: &str = "shared-";
 
-fn is_shared_map_dir(name: &str) -> bool {
+pub(crate) fn is_shared_map_dir(name: &str) -> bool {
     let hash = name.strip_prefix(SHARED_MAP_DIR_PREFIX);
     hash.is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

@@ -2,35 +2,28 @@
 //!
 //! The event loop waits for sockets, timers, the disk and commands from `Node` handles, passes each input to
 //! the core, and then carries out the core's output. Most work is delegated to short-lived parts that borrow
-//! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`.
+//! only the fields they need: `Transmitter`, `StateSaver`, `KeyringManager` and `AddressUpdater`. A feature's part of
+//! the driver is in that feature's folder.
 
 mod alias_sockets;
 mod command;
-mod contested_names;
 mod events;
-pub(crate) mod join_probes;
-mod join_waiters;
-mod keyring_manager;
-mod last_member;
 pub(crate) mod local_address;
-mod lookup_changes;
-mod maintenance;
-mod missing_members;
 mod network_io;
+pub(crate) mod own_description;
 mod pending_replies;
 mod persistence;
 mod receive;
 mod seed_retry_socket;
-mod shared_keys;
+#[cfg(all(test, feature = "encryption"))]
+mod tests;
 mod transmitter;
-mod unheard_seed;
 mod unresponsive_node_waiters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -46,9 +39,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::diagnostics::gossip_exchange_log::ExchangeLog;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
-use crate::disk::installation::Installation;
 use crate::disk::{DamageReport, Disk, SavedPeers};
 use crate::encryption::Encryptor;
+use crate::encryption::installation::Installation;
 use crate::error::Error;
 use crate::membership::join_status::SeedWarningLogThrottle;
 use crate::membership::live_nodes::LiveSnapshot;
@@ -57,78 +50,75 @@ use crate::requests::handler::{ChangeRequestHandler, DecidedChangeRequest};
 use crate::runtime::clock::Clock;
 use crate::runtime::{StopCause, StopCauseSender};
 use crate::seeds::{ContactPoints, ResolvedSeeds};
-use crate::shared::link::SharedLink;
+use crate::shared::driver_io::SharedKeysIo;
 use crate::testing::fault_injection::FaultInjector;
 use crate::topics::Subscriptions;
 use crate::transport::socket::{DatagramSocket, Sockets};
 
 pub(crate) use self::command::{Command, ResumableRead};
 use self::local_address::LocalAddressState;
-use self::missing_members::MissingMemberSync;
 use self::network_io::{NetworkIo, SocketId};
 use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
 use self::seed_retry_socket::SeedRetrySocket;
-use self::unheard_seed::SeedCheck;
+use crate::membership::missing_members::MissingMemberSync;
+use crate::shared::unheard_seed::SeedCheck;
 
 /// The sending half of the channel that returns the result of a write to its caller.
-type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
-
-/// The receiving half of the channel that returns the result of a write to its caller.
-type WriteReplyReceiver = oneshot::Receiver<Result<Revision, Error>>;
+pub(crate) type WriteReplySender = oneshot::Sender<Result<Revision, Error>>;
 
 /// The sending half of the channel that returns the outcome of a change request to its caller.
-type ChangeRequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
+pub(crate) type ChangeRequestReplySender = oneshot::Sender<Result<RequestOutcome, Error>>;
 
 /// The state of the task that runs one node: the protocol core, and the sockets, disk and channels around it.
 pub(crate) struct Driver {
-    core: Gossiper,
+    pub(crate) core: Gossiper,
     codec: MessageCodec,
     /// The cipher state for datagrams and streams. `None` if the node has no encryption keys.
-    encryptor: Option<Encryptor>,
+    pub(crate) encryptor: Option<Encryptor>,
     /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
-    own_description: NodeDescription,
-    keyring_save_task: Option<JoinHandle<io::Result<()>>>,
+    pub(crate) own_description: NodeDescription,
+    pub(crate) keyring_save_task: Option<JoinHandle<io::Result<()>>>,
     /// The record of the encryption keys in the data directory. Only blocking threads use it.
-    installation: Option<Arc<Installation>>,
+    pub(crate) installation: Option<Arc<Installation>>,
     /// For each known node, the fingerprints of the encryption keys that it last reported as saved in its key
     /// file.
     ///
     /// A node's published metadata disappears when the node leaves, but the node will restart with these
     /// keys. The driver therefore keeps its own copy.
-    saved_key_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
-    clock: Clock,
+    pub(crate) saved_key_fingerprints_by_node: BTreeMap<NodeName, Vec<String>>,
+    pub(crate) clock: Clock,
     // Fields are dropped in declaration order. The sockets come before `commands`, so that the port is free
     // by the time callers see that the node has stopped.
-    network: NetworkIo,
+    pub(crate) network: NetworkIo,
     local_address: LocalAddressState,
-    shared_keys: shared_keys::SharedKeysIo,
-    persistence: Persistence,
-    missing_member_sync: MissingMemberSync,
+    pub(crate) shared_keys: SharedKeysIo,
+    pub(crate) persistence: Persistence,
+    pub(crate) missing_member_sync: MissingMemberSync,
     /// Whether this node has yet to check that it is still the last member of its cluster after its restart.
-    may_be_last_member: bool,
+    pub(crate) may_be_last_member: bool,
     /// `None` once the shared keys no longer depend on silent seeds.
-    seed_check: Option<SeedCheck>,
+    pub(crate) seed_check: Option<SeedCheck>,
     /// The earliest time at which to correct the registrations that do not match the node's maintenance mode.
     /// `None` if they all match.
-    maintenance_sync_at: Option<Instant>,
-    replies: PendingReplies,
-    change_request_handler: Option<ChangeRequestHandler>,
-    change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
-    contact_points: ContactPoints,
+    pub(crate) maintenance_sync_at: Option<Instant>,
+    pub(crate) replies: PendingReplies,
+    pub(crate) change_request_handler: Option<ChangeRequestHandler>,
+    pub(crate) change_request_decision_task: Option<JoinHandle<DecidedChangeRequest>>,
+    pub(crate) contact_points: ContactPoints,
     seed_warning_log: SeedWarningLogThrottle,
     /// The names whose repeated claims by other processes have been logged, and still continue.
-    logged_contested_names: Vec<NodeName>,
+    pub(crate) logged_contested_names: Vec<NodeName>,
     events: broadcast::Sender<Arc<Event>>,
     /// The channel that shares a snapshot of the cluster with readers on any thread. `None` until the first
     /// reader subscribes.
     live_snapshot_sender: Option<watch::Sender<LiveSnapshot>>,
-    subscriptions: Subscriptions,
-    stats: DriverStats,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) stats: DriverStats,
     /// The injector of deliberate packet loss, delay and partitions. `None` on most nodes.
-    fault_injector: Option<Box<FaultInjector>>,
+    pub(crate) fault_injector: Option<Box<FaultInjector>>,
     /// The log of recent gossip exchanges. `None` unless a user has asked for it recently.
-    exchange_log: Option<Box<ExchangeLog>>,
+    pub(crate) exchange_log: Option<Box<ExchangeLog>>,
     /// The channel that tells `Builder::start` whether the node has started. `None` once the result is sent.
     startup_result_sender: Option<oneshot::Sender<io::Result<()>>>,
     has_failed_to_start: bool,
@@ -201,7 +191,7 @@ impl Driver {
             clock,
             network,
             local_address,
-            shared_keys: shared_keys::SharedKeysIo::default(),
+            shared_keys: SharedKeysIo::default(),
             persistence: Persistence::new(disk),
             missing_member_sync: MissingMemberSync::Done,
             may_be_last_member: false,
@@ -255,26 +245,6 @@ impl Driver {
         self
     }
 
-    /// Sets the encryptor for all traffic (`None` for no encryption), and the description that this node
-    /// publishes about itself.
-    pub(crate) fn with_encryption(
-        mut self,
-        encryption: Option<Encryptor>,
-        accepts_plaintext: bool,
-        description: NodeDescription,
-    ) -> Self {
-        self.encryptor = encryption;
-        self.own_description = description;
-        self.keyring_manager().set_accept_plaintext(accepts_plaintext);
-        self.keyring_manager().apply_current_encryption_keys();
-        self
-    }
-
-    pub(crate) fn with_installation(mut self, installation: Option<Arc<Installation>>) -> Self {
-        self.installation = installation;
-        self
-    }
-
     /// Sets the node's address, together with how that address was chosen.
     pub(crate) fn with_local_address(mut self, local_address: LocalAddressState) -> Self {
         self.local_address = local_address;
@@ -297,17 +267,6 @@ impl Driver {
     pub(crate) fn with_stall_warning(mut self, is_enabled: bool) -> Self {
         self.stats.runtime_stalls.is_enabled = is_enabled;
         self
-    }
-
-    pub(crate) fn enable_shared_keys(
-        &mut self,
-        data_dir: Option<&Path>,
-        are_seeds_hosts: bool,
-    ) -> SharedLink {
-        self.stats.are_seeds_hosts = are_seeds_hosts;
-        let link = self.shared_keys.enable(&mut self.core, self.clock.now(), &mut self.stats, data_dir);
-        self.begin_seed_check();
-        link
     }
 
     /// Spawns the driver as a tokio task.
@@ -553,6 +512,15 @@ impl Driver {
             }
         }
     }
+
+    /// Publishes this node's description again if the core has refused its latest change.
+    fn republish_refused_description(&mut self) {
+        let description = self.own_description.to_value();
+        if self.core.accepted_description().as_ref() != Some(&description) {
+            // The first refusal has been logged.
+            let _ = self.core.describe(self.clock.now(), description);
+        }
+    }
 }
 
 /// Awaits `future`, and returns the message of its panic if it has one.
@@ -601,6 +569,6 @@ async fn await_after_backoff<T>(paused_until: Option<Instant>, future: impl Futu
 }
 
 /// Sends the reply to a command. A failure is ignored, because it only means that the caller has gone.
-fn respond<T>(reply: oneshot::Sender<T>, value: T) {
+pub(crate) fn respond<T>(reply: oneshot::Sender<T>, value: T) {
     let _ = reply.send(value);
 }

@@ -3,16 +3,16 @@
 //! Each hook is defined beside its feature. They are free functions, because a method, even that of an extension
 //! trait, would appear in the API reference of its type.
 
-pub use crate::disk::installation::is_from_earlier_release;
+pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without_digest, unheard_seeds};
 pub use crate::disk::{fsync, permissions, secret_file};
-pub use crate::node::change_watchers::watch_registrations;
-pub use crate::node::encryption_keys::reload_keys_and_check_peers;
-pub use crate::node::monitoring::{state_size_and_limits, status_without_digest, unheard_seeds};
-pub use crate::node::pubsub::publish_with_receipt;
-pub use crate::node::read_state::may_miss_running_member;
-pub use crate::node::service_discovery::settled_membership;
+pub use crate::encryption::installation::is_from_earlier_release;
+pub use crate::encryption::node_methods::reload_keys_and_check_peers;
+pub use crate::membership::administration::may_miss_running_member;
 pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
 pub use crate::services::drain::wait_for_write_propagation;
+pub use crate::services::lookup_changes::watch_registrations;
+pub use crate::services::node_methods::settled_membership;
+pub use crate::topics::node_methods::publish_with_receipt;
 pub use crate::topics::publish_receipt::PublishReceipt;
 
 /// Further settings of a [`Builder`](crate::Builder), and other ways to use one.
@@ -39,7 +39,7 @@ pub mod net {
 
 /// Further reads of the [shared keys](crate::shared), and of their files.
 pub mod shared {
-    pub use crate::node::shared_keys::saved_map;
+    pub use crate::shared::node_methods::saved_map;
     pub use crate::shared::scope::SharedScope;
     pub use crate::shared::scoped_reads::{is_own_index, list_scope, peek, peek_index, scope_changed};
     pub use crate::shared::store::{SavedMap, read_saved_records};

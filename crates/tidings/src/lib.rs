@@ -60,32 +60,39 @@
 //!   encrypt and authenticate all traffic between nodes. It needs a C compiler.
 //! - `serde` implements `Serialize` for members, events, the status, instances, messages and answers.
 
-pub mod config;
-pub mod diagnostics;
-#[doc(hidden)]
-pub mod internal;
-pub mod membership;
-pub mod rate_limit;
-pub mod requests;
-pub mod routing;
-pub mod services;
-pub mod shared;
-pub mod testing;
-pub mod topics;
-pub mod transport;
-
+// Rustdoc lists the groups of methods of `Node` and `Builder` in the order of these modules. The blank lines keep
+// rustfmt from sorting them.
 mod builder;
+mod node;
+
+pub mod services;
+
+pub mod rate_limit;
+pub mod shared;
+pub mod topics;
+
+pub mod requests;
+
+pub mod membership;
+
+pub mod diagnostics;
+mod encryption;
+pub mod testing;
+
+pub mod config;
 mod disk;
 mod driver;
-mod encryption;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 mod net;
-mod node;
 mod readers;
+pub mod routing;
 mod runtime;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
+pub mod transport;
 
 pub use tidings_core::{
     Event, EventKind, Generation, Key, KeyError, Lifetime, Member, MemberState, NameError, NodeName,

@@ -5,9 +5,18 @@
 //! To follow one key prefix across the live nodes, use [`LiveKeys`].
 //! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
 
+// Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
+mod join;
+
+pub(crate) mod administration;
+
+pub(crate) mod join_probes;
 pub(crate) mod join_status;
+mod join_waiters;
+mod last_member;
 pub(crate) mod live_keys;
 pub(crate) mod live_nodes;
+pub(crate) mod missing_members;
 
 pub use tidings_core::{
     CrashEvidence, ForgottenNode, Heartbeat, NodeId, PhiBreakdown, RemoveError, RemovedNode,

@@ -1,10 +1,14 @@
-//! Socket helpers that behave the same whatever the kernel's settings, such as `bindv6only` and
+//! Address and socket helpers that behave the same whatever the kernel's settings, such as `bindv6only` and
 //! `ip_nonlocal_bind`.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use socket2::{Domain, SockRef, Socket, Type};
+use tidings_core::AddressFamily;
+
+/// The port that nodes listen on by default, and the port of seeds that are given without one.
+pub(crate) const DEFAULT_PORT: u16 = 8434;
 
 /// The maximum number of TCP connections that may wait to be accepted.
 const TCP_LISTEN_BACKLOG: i32 = 1_024;
@@ -61,7 +65,11 @@ fn dual_stack_socket(address: SocketAddr, socket_type: Type) -> io::Result<Socke
 /// nothing.
 #[must_use]
 pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
-    crate::seeds::source_ip_for(destination)
+    let wildcard_ip: IpAddr =
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((wildcard_ip, 0)).ok()?;
+    socket.connect(destination).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Formats `address` as a shell argument for `--listen` or `--seed`. The default port and port 0 are left
@@ -69,7 +77,7 @@ pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
 #[must_use]
 pub fn address_argument(address: SocketAddr) -> String {
     let port = match address.port() {
-        0 | crate::seeds::DEFAULT_PORT => String::new(),
+        0 | DEFAULT_PORT => String::new(),
         port => format!(":{port}"),
     };
     match address.ip() {
@@ -122,6 +130,64 @@ fn is_routed_locally(socket: &UdpSocket) -> Option<bool> {
     }
     // IPv6 does have such routes. However, it picks the destination as the source address if the destination
     // is local (RFC 6724, section 5, rule 1).
-    let wildcard_socket = UdpSocket::bind((std::net::Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    let wildcard_socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
     Some(wildcard_socket.connect(address).is_ok() && wildcard_socket.local_addr().ok()?.ip() == address.ip())
+}
+
+/// Parses an IP address with an optional port, using `default_port` if the port is missing. An IPv6 address
+/// must be in brackets, and an IPv4 address may be. Returns `None` for any other text, such as a hostname.
+///
+/// ```
+/// assert_eq!(tidings::config::parse_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
+/// assert_eq!(tidings::config::parse_address("[::1]", 8434), "[::1]:8434".parse().ok());
+/// ```
+#[must_use]
+pub fn parse_address(text: &str, default_port: u16) -> Option<SocketAddr> {
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Some(address);
+    }
+    // Only IPv4 may omit the brackets, because in an IPv6 address the last group could be mistaken for a
+    // port.
+    if let Ok(ip) = text.parse::<Ipv4Addr>() {
+        return Some((ip, default_port).into());
+    }
+    let (ip, after_bracket) = text.strip_prefix('[')?.split_once(']')?;
+    let port = if after_bracket.is_empty() {
+        default_port
+    } else {
+        after_bracket.strip_prefix(':')?.parse().ok()?
+    };
+    Some((ip.parse::<IpAddr>().ok()?, port).into())
+}
+
+fn with_canonical_ip(address: SocketAddr) -> SocketAddr {
+    let ip = address.ip().to_canonical();
+    // A real IPv6 address is returned as it is, which preserves its scope ID.
+    if ip.is_ipv4() { SocketAddr::new(ip, address.port()) } else { address }
+}
+
+/// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4. Other addresses
+/// are unchanged.
+pub(crate) fn canonical_address(address: SocketAddr) -> SocketAddr {
+    if address.is_ipv4() { address } else { with_canonical_ip(address) }
+}
+
+/// Converts the destination `to` into the form that this node's socket needs. A dual-stack socket needs IPv4
+/// addresses as IPv4-mapped IPv6 addresses.
+pub(crate) fn map_to_socket_family(to: SocketAddr, family: AddressFamily) -> SocketAddr {
+    match to {
+        SocketAddr::V4(ipv4_address) if family == AddressFamily::All => {
+            (ipv4_address.ip().to_ipv6_mapped(), ipv4_address.port()).into()
+        }
+        SocketAddr::V4(_) | SocketAddr::V6(_) => to,
+    }
+}
+
+/// Returns the IP versions that a socket bound to `bind_address` can send to.
+pub(crate) fn socket_address_family(bind_address: SocketAddr) -> AddressFamily {
+    match bind_address {
+        SocketAddr::V4(_) => AddressFamily::V4,
+        SocketAddr::V6(ipv6_address) if ipv6_address.ip().is_unspecified() => AddressFamily::All,
+        SocketAddr::V6(_) => AddressFamily::V6,
+    }
 }

@@ -2,49 +2,29 @@
 //!
 //! A handle holds no protocol state. Its methods send a [`Command`] to the driver task, which owns the state
 //! machine, and wait for the reply. This file has the handle and that plumbing. Each submodule has one group
-//! of public methods.
+//! of the methods that every program needs. A feature's methods are in that feature's folder.
 
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
 mod lifecycle;
 
 mod write_state;
 
-pub(crate) mod read_state;
+mod read_state;
 
-pub(crate) mod change_watchers;
-
-pub(crate) mod service_discovery;
-
-mod maintenance;
-
-pub(crate) mod pubsub;
-
-mod change_requests;
-
-pub(crate) mod shared_keys;
-
-mod join;
-
-mod administration;
-
-pub(crate) mod monitoring;
-
-pub(crate) mod encryption_keys;
-
-mod failure_simulation;
+mod change_watchers;
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tidings_core::{Event, Gossiper, NodeName, Rng};
+use tidings_core::{Event, NodeName, Rng, SharedError, Time};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::local_address::SharedAdvertisedAddress;
-use crate::driver::{Command, ResumableRead};
+use crate::driver::{Command, Driver, ResumableRead};
 use crate::error::Error;
 use crate::membership::live_nodes::LiveSnapshot;
 use crate::rate_limit::{ExpiringCounters, RateLimitRegistry};
@@ -52,7 +32,7 @@ use crate::runtime::NodeRuntime;
 use crate::runtime::clock::Clock;
 use crate::services::instance_load_reports::LoadReports;
 use crate::shared::link::SharedLink;
-use crate::transport::memory_network::Network;
+use crate::transport::memory_network::{self, Network};
 
 /// A handle to a running node. Cloning it is cheap, and all clones refer to the same node.
 ///
@@ -69,6 +49,8 @@ use crate::transport::memory_network::Network;
 /// | [Reading state and members](#reading-state-and-members) | [`get`](Self::get), [`members`](Self::members) |
 /// | [Watching for changes](#watching-for-changes) | [`live_nodes`](Self::live_nodes), [`watch`](Self::watch) |
 /// | [Services](#services) | [`register`](Self::register), [`balancer`](Self::balancer) |
+/// | [Maintenance](#maintenance) | [`set_maintenance`](Self::set_maintenance) |
+/// | [Rate limits](#rate-limits) | [`rate_limit`](Self::rate_limit) |
 /// | [Shared keys](#shared-keys) | [`shared`](Self::shared) |
 /// | [Topics and queries](#topics-and-queries) | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
 /// | [Requests to other owners](#requests-to-other-owners) | [`request_set`](Self::request_set) |
@@ -208,12 +190,6 @@ impl WeakNode {
 /// How long a write is retried while flow control rejects it.
 pub(crate) const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A guard that keeps a node paused until it is dropped. Returned by [`Node::pause`].
-#[derive(Debug)]
-pub struct PauseGuard {
-    _resume_on_drop: oneshot::Sender<()>,
-}
-
 impl Node {
     pub(crate) fn new(
         name: NodeName,
@@ -261,6 +237,18 @@ impl Node {
         &self.shared.runtime
     }
 
+    pub(crate) fn commands(&self) -> &mpsc::Sender<Command> {
+        &self.commands
+    }
+
+    pub(crate) fn network(&self) -> Option<&Network> {
+        self.shared.network.as_ref()
+    }
+
+    pub(crate) fn shared_link(&self) -> Result<&SharedLink, Error> {
+        Ok(self.shared.shared_link.as_deref().ok_or(SharedError::Disabled)?)
+    }
+
     /// Returns a guard that keeps the node running until the guard is dropped.
     pub(crate) fn keep_alive(&self) -> NodeKeepAliveGuard {
         NodeKeepAliveGuard { _commands: self.commands.clone() }
@@ -283,7 +271,7 @@ impl Node {
 
     /// Returns a clock that runs like the driver's, but has another starting point.
     pub(crate) fn new_clock(&self) -> Clock {
-        Clock::for_network(self.shared.network.as_ref())
+        memory_network::clock_for(self.shared.network.as_ref())
     }
 
     /// Returns the channel on which the driver publishes a snapshot of all known nodes and their keys. The
@@ -316,19 +304,22 @@ impl Node {
         }
     }
 
-    /// Runs `change` on the protocol core in the driver task. Once this returns, the change applies to all
-    /// messages, including those already in flight to this node.
-    async fn reconfigure_core<T: Send + 'static>(
+    /// Runs `work` in the driver task, and returns its result. It runs even if the caller is cancelled meanwhile.
+    pub(crate) async fn run_in_driver<T: Send + 'static>(
         &self,
-        change: impl FnOnce(&mut Gossiper) -> T + Send + 'static,
+        work: impl FnOnce(&mut Driver, Time) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.call_driver(|reply| {
-            Command::Reconfigure(Box::new(move |core| {
-                // The caller may have been cancelled.
-                let _ = reply.send(change(core));
-            }))
-        })
-        .await
+        self.call_driver(|reply| Command::run(work, reply)).await
+    }
+
+    /// Runs `write` in the driver task, and [retries](Self::retry_write_while_throttled) it for up to
+    /// [`WRITE_RETRY_TIMEOUT`].
+    pub(crate) async fn write_in_driver<T: Send + 'static>(
+        &self,
+        write: impl FnOnce(&mut Driver, Time) -> Result<T, Error> + Clone + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, move |reply| Command::run(write.clone(), reply))
+            .await
     }
 
     /// Queues a command for the driver, without waiting for the driver to handle it.

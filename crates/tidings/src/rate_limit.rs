@@ -21,7 +21,6 @@ use self::last_use::{COVERED_TIME, LastUseFile};
 use crate::disk::OsDirectory;
 use crate::error::Error;
 use crate::node::Node;
-use crate::node::monitoring::status_without_digest;
 use crate::runtime::NodeRuntime;
 
 pub use counters::{Count, ExpiringCounters};
@@ -29,6 +28,7 @@ pub use tidings_services::limit::InvalidLimit;
 
 pub(crate) mod counters;
 mod last_use;
+mod node_methods;
 mod share_confirmation;
 mod sync_task;
 
@@ -146,7 +146,7 @@ impl RateLimit {
             return Ok(existing);
         }
         // Before it has joined, a node cannot tell whether it is the only one.
-        let status = status_without_digest(node).await?;
+        let status = node.inspect_state(|view| view.status_without_digest()).await?;
         let is_alone = status.joined && status.live + status.unreachable == 1;
         let uptime = node.inspect_state(|view| view.now.moment.since(Moment::default())).await?;
         let last_use_file = if is_alone { node.rate_limits().load_last_use_file(node).await? } else { None };

@@ -5,5 +5,7 @@
 //! [`RequestOutcome`] back. A request that [expects](Request::expecting) a revision is a compare-and-set.
 
 pub(crate) mod handler;
+mod node_methods;
+mod pending;
 
 pub use tidings_core::{ABSENT_REVISION, IncomingRequest, Request, RequestError, RequestId, RequestOutcome};

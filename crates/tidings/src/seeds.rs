@@ -10,22 +10,21 @@ mod system_dns_config;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tidings_core::{AddressFamily, Gossiper, Time};
+use tidings_core::{Gossiper, Time};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::Error;
-use crate::net::is_local_ip;
+use crate::net::{
+    DEFAULT_PORT, canonical_address, is_local_ip, parse_address, socket_address_family, source_address,
+};
 use crate::transport::memory_network::Network;
-
-/// The port that nodes listen on by default, and the port of seeds that are given without one.
-pub(crate) const DEFAULT_PORT: u16 = 8434;
 
 /// A validated seed: an IP address or hostname with a port, or the name of SRV records.
 ///
@@ -56,32 +55,6 @@ impl Seed {
         }
         Ok(Self(if is_srv_name { host.to_owned() } else { format!("{host}:{port}") }))
     }
-}
-
-/// Parses an IP address with an optional port, using `default_port` if the port is missing. An IPv6 address
-/// must be in brackets, and an IPv4 address may be. Returns `None` for any other text, such as a hostname.
-///
-/// ```
-/// assert_eq!(tidings::config::parse_address("[10.0.0.7]:99", 8434), Some(([10, 0, 0, 7], 99).into()));
-/// assert_eq!(tidings::config::parse_address("[::1]", 8434), "[::1]:8434".parse().ok());
-/// ```
-#[must_use]
-pub fn parse_address(text: &str, default_port: u16) -> Option<SocketAddr> {
-    if let Ok(address) = text.parse::<SocketAddr>() {
-        return Some(address);
-    }
-    // Only IPv4 may omit the brackets, because in an IPv6 address the last group could be mistaken for a
-    // port.
-    if let Ok(ip) = text.parse::<Ipv4Addr>() {
-        return Some((ip, default_port).into());
-    }
-    let (ip, after_bracket) = text.strip_prefix('[')?.split_once(']')?;
-    let port = if after_bracket.is_empty() {
-        default_port
-    } else {
-        after_bracket.strip_prefix(':')?.parse().ok()?
-    };
-    Some((ip.parse::<IpAddr>().ok()?, port).into())
 }
 
 /// Parses a list of seeds. On an in-memory `network`, a seed may be the name of a node.
@@ -416,29 +389,6 @@ fn unresolved_seeds(seeds: &[Seed]) -> ResolvedSeeds {
     ResolvedSeeds { seeds: seeds.iter().map(with_literal_address).collect(), has_looked_up_all_seeds: false }
 }
 
-/// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4. Other addresses
-/// are unchanged.
-pub(crate) fn canonical_address(address: SocketAddr) -> SocketAddr {
-    if address.is_ipv4() { address } else { with_canonical_ip(address) }
-}
-
-/// Converts the destination `to` into the form that this node's socket needs. A dual-stack socket needs IPv4
-/// addresses as IPv4-mapped IPv6 addresses.
-pub(crate) fn map_to_socket_family(to: SocketAddr, family: AddressFamily) -> SocketAddr {
-    match to {
-        SocketAddr::V4(ipv4_address) if family == AddressFamily::All => {
-            (ipv4_address.ip().to_ipv6_mapped(), ipv4_address.port()).into()
-        }
-        SocketAddr::V4(_) | SocketAddr::V6(_) => to,
-    }
-}
-
-fn with_canonical_ip(address: SocketAddr) -> SocketAddr {
-    let ip = address.ip().to_canonical();
-    // A real IPv6 address is returned as it is, which preserves its scope ID.
-    if ip.is_ipv4() { SocketAddr::new(ip, address.port()) } else { address }
-}
-
 /// Chooses the address to listen on: the source address of the route to the first seed on another machine.
 ///
 /// If no seed is on another machine, returns a seed's IP address if that is a non-loopback address of this
@@ -458,12 +408,12 @@ pub(crate) async fn default_listen_address(
             .into_iter()
             .filter(|to| !to.ip().is_loopback())
             .partition(|to| is_local_ip(to.ip()) == Some(true));
-        if let Some(ip) = remote_addresses.iter().copied().find_map(source_ip_for) {
+        if let Some(ip) = remote_addresses.iter().copied().find_map(source_address) {
             return (ip, DEFAULT_PORT).into();
         }
         let has_unresolved_names = seeds.seeds.iter().any(|(_, addresses)| addresses.is_empty());
         // For a secondary address, which may move to another machine, the route's source is the primary one.
-        let own_ip = own_addresses.into_iter().find_map(source_ip_for);
+        let own_ip = own_addresses.into_iter().find_map(source_address);
         let has_no_route = own_ip.is_none() && !remote_addresses.is_empty();
         let should_wait = has_unresolved_names || (wait_for_network && has_no_route);
         let has_waited_for_remote_seed = own_ip.is_some() && started_at.elapsed() >= REMOTE_SEED_WAIT_TIMEOUT;
@@ -494,24 +444,6 @@ pub(crate) fn is_alias(seed: SocketAddr, listen: SocketAddr) -> bool {
         && socket_address_family(listen).covers(seed)
         && !(seed.ip().is_loopback() || seed.ip().is_unspecified() || listen.ip().is_loopback())
         && is_local_ip(seed.ip()) == Some(true)
-}
-
-/// Returns the source IP of this machine's route to `to`, or `None` without a route. Sends nothing.
-pub(crate) fn source_ip_for(to: SocketAddr) -> Option<IpAddr> {
-    let wildcard_ip: IpAddr =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((wildcard_ip, 0)).ok()?;
-    socket.connect(to).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-/// Returns the IP versions that a socket bound to `bind_address` can send to.
-pub(crate) fn socket_address_family(bind_address: SocketAddr) -> AddressFamily {
-    match bind_address {
-        SocketAddr::V4(_) => AddressFamily::V4,
-        SocketAddr::V6(ipv6_address) if ipv6_address.ip().is_unspecified() => AddressFamily::All,
-        SocketAddr::V6(_) => AddressFamily::V6,
-    }
 }
 
 #[cfg(test)]

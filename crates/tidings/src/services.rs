@@ -12,12 +12,18 @@
 //! | Take this node's instances out of service before a shutdown | [`Node::drain`] |
 //! | Keep all of them out of service, also across restarts | [`Node::set_maintenance`] |
 
+// Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
+pub(crate) mod node_methods;
+
 pub(crate) mod balancer;
 pub(crate) mod directory_reader;
 pub(crate) mod drain;
 pub(crate) mod instance_load_reports;
 pub(crate) mod live_instances;
+pub(crate) mod lookup_changes;
+mod maintenance;
 pub(crate) mod maintenance_mask;
+mod maintenance_sync;
 pub(crate) mod shared_directory;
 
 use std::sync::Arc;

@@ -21,11 +21,15 @@
 //! # }
 //! ```
 
+pub(crate) mod driver_io;
+mod handover;
 pub(crate) mod link;
+pub(crate) mod node_methods;
 pub(crate) mod reader;
 pub(crate) mod scope;
 pub(crate) mod scoped_reads;
 pub(crate) mod store;
+pub(crate) mod unheard_seed;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
 
@@ -193,7 +197,13 @@ impl SharedKeys {
         let read_result = self.node.runtime().run(async { tokio::task::spawn_blocking(read).await }).await?;
         let records = read_result.map_err(|_| Error::Stopped)??;
         let count = records.len();
-        self.node.call_driver(|reply| Command::MergeSavedShared(records, reply)).await?;
+        self.node
+            .run_in_driver(move |driver, now| {
+                driver.core.merge_saved_shared(now, &records);
+                // The caller may use a synchronous reader next.
+                driver.shared_keys.flush(&mut driver.core);
+            })
+            .await?;
         Ok(count)
     }
 
@@ -247,7 +257,10 @@ impl SharedKeys {
         write: impl Fn(&mut Gossiper, Time) -> WriteResult + Send + Sync + 'static,
     ) -> Result<Vec<SharedRecord>, Error> {
         let write: WriteFn = Arc::new(write);
-        let build_command = |reply| Command::WriteShared(Arc::clone(&write), reply);
+        let build_command = |reply| {
+            let write = Arc::clone(&write);
+            Command::run(move |driver, now| write(&mut driver.core, now), reply)
+        };
         let records = self.once_ready(|| self.node.call_driver(build_command)).await?;
         self.wait_while(&records, SharedWriteState::Saving).await?;
         Ok(records)

@@ -4,9 +4,11 @@
 //! a cluster and skip minutes ahead at once. [`NetworkFaults`] and [`PauseGuard`] disturb a single node, on
 //! any transport.
 
+mod builder_methods;
 pub(crate) mod fault_injection;
+mod node_methods;
 mod simulated_packet_loss;
 
-pub use crate::node::PauseGuard;
 pub use crate::transport::memory_network::Network;
 pub use fault_injection::NetworkFaults;
+pub use node_methods::PauseGuard;

@@ -6,6 +6,7 @@
 //! collects their [`Answers`].
 
 pub(crate) mod cluster_queries;
+pub(crate) mod node_methods;
 pub(crate) mod publish_receipt;
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
@@ -21,9 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{Command, ResumableRead};
 use crate::error::Error;
-use crate::runtime::clock::Clock;
 use crate::runtime::reader_as_stream::impl_into_stream;
-use crate::transport::memory_network::Network;
+use crate::transport::memory_network::{self, Network};
 
 pub use tidings_core::{Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, WallClock};
 
@@ -131,7 +131,9 @@ impl Subscription {
     ) -> Result<Self, Error> {
         let (reply, response) = oneshot::channel();
         let commands = weak_commands.upgrade().ok_or(Error::Stopped)?;
-        commands.send(Command::Subscribe(topic, start, reply)).await.map_err(|_| Error::Stopped)?;
+        let subscribe =
+            Command::run(move |driver, now| driver.subscriptions.add(&driver.core, now, topic, start), reply);
+        commands.send(subscribe).await.map_err(|_| Error::Stopped)?;
         drop(commands);
         let (inbox, wakeup) = response.await.map_err(|_| Error::Stopped)??;
         let delivered_cursor = lock_inbox(&inbox).fetched_cursor.clone();
@@ -193,7 +195,7 @@ impl Subscription {
     /// less than 300 bytes together.
     #[must_use]
     pub fn position(&self) -> Vec<u8> {
-        let wall = Clock::for_network(self.network.as_ref()).now().wall;
+        let wall = memory_network::clock_for(self.network.as_ref()).now().wall;
         let inbox = lock_inbox(&self.inbox);
         let reader =
             if inbox.buffered_deliveries.is_empty() { &inbox.fetched_cursor } else { &self.delivered_cursor };

@@ -32,11 +32,18 @@ const DAEMON_LAYERS: &[&str] = &[
     "process",
 ];
 
-/// The top-level modules of `tidings`, from the lowest layer up. The plumbing knows nothing of `Node`, `Builder` and
-/// `Driver`, which share a layer with the features.
+/// The modules of `tidings`, from the lowest layer up. The plumbing knows nothing of `Node`, `Builder` and `Driver`,
+/// which share a layer with the features. Each of its modules has a layer of its own, so they form no cycle.
 const LIBRARY_LAYERS: &[&str] = &[
-    "disk encryption error net runtime seeds transport",
-    "builder config diagnostics driver membership node rate_limit readers requests routing services shared testing topics",
+    "error",
+    "net",
+    "runtime",
+    "disk",
+    "encryption",
+    "transport",
+    "seeds",
+    "builder config diagnostics driver encryption::keyring_manager encryption::node_methods membership node \
+     rate_limit readers requests routing services shared testing topics",
     "internal serde_impls",
 ];
 
@@ -67,10 +74,12 @@ impl ImportGraph {
         Self(graph)
     }
 
-    /// Returns a description of each import that points to a higher layer.
+    /// Returns a description of each import that points to a higher layer. A module that `layers` does not name
+    /// is in the layer of its top-level module.
     fn upward_imports(&self, layers: &[&str]) -> Vec<String> {
         let layer_index = |module: &ModulePath| {
-            let layer = layers.iter().position(|layer| layer.split(' ').any(|name| name == module[0]));
+            let find = |path: &str| layers.iter().position(|layer| layer.split(' ').any(|name| name == path));
+            let layer = find(&module.join("::")).or_else(|| find(&module[0]));
             layer.unwrap_or_else(|| panic!("add `{}` to a layer, here and in ARCHITECTURE.md", module[0]))
         };
         let mut upward = Vec::new();

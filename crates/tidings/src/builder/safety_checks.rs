@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Builder;
-use crate::disk::installation::{Installation, InstallationRecord};
+use crate::encryption::installation::{Installation, InstallationRecord};
 use crate::encryption::key_file::KeySource;
 use crate::encryption::mode::Encryption;
 use crate::encryption::{self, Encryptor};

@@ -25,6 +25,7 @@ use crate::encryption;
 use crate::encryption::key_file::KeySource;
 use crate::encryption::mode::Encryption;
 use crate::error::Error;
+use crate::net::socket_address_family;
 use crate::node::Node;
 use crate::readers::events;
 use crate::runtime::NodeRuntime;
@@ -34,6 +35,7 @@ use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
 use crate::testing::fault_injection::FaultInjector;
 use crate::transport::SingleUseTransport;
 use crate::transport::binding::{bind_sockets, choose_advertised_address};
+use crate::transport::memory_network;
 use crate::transport::socket::{self, DatagramSocket, Sockets};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.
@@ -118,7 +120,7 @@ impl Builder {
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
         let mut config = self.core_config(listen, &sockets);
-        let mut clock = Clock::for_network(self.network.as_ref());
+        let mut clock = memory_network::clock_for(self.network.as_ref());
         let encryption =
             encryption::load_encryptor(self.active_key_source().as_ref(), &mut config, clock.now().wall)
                 .await?;
@@ -278,7 +280,7 @@ impl Builder {
     }
 
     fn core_config(&self, listen: SocketAddr, sockets: &Sockets) -> Config {
-        let reach = seeds::socket_address_family(listen);
+        let reach = socket_address_family(listen);
         let crash_watch = self.config.crash_watch && matches!(sockets.0, DatagramSocket::Udp(_));
         Config { durable: self.data_dir.is_some(), reach, crash_watch, ..self.config.clone() }
     }

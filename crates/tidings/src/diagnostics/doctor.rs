@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::encryption::key_file::KeySource;
 use crate::error::Error;
+use crate::net::socket_address_family;
 use crate::runtime::clock::wall_clock_now;
 use crate::runtime::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ResolvedSeeds, Seed};
@@ -60,7 +61,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         Some(listen) => listen,
         None => default_listen_address(&resolved_seeds).await,
     };
-    config.reach = seeds::socket_address_family(listen);
+    config.reach = socket_address_family(listen);
     let max_datagram_bytes = config.datagram;
     let mut startup_errors = Vec::new();
     let probe_socket = ProbeSocket::open(listen)?;

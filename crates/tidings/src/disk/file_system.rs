@@ -101,7 +101,7 @@ pub(super) fn create_dir_durably(dir: &Path, sync_dir: impl Fn(&Path) -> io::Res
 
 /// Returns a function that adds the name of `file` to an error, because errors of the operating system do not
 /// name the file.
-pub(super) fn add_file_name_context(file: &str) -> impl Fn(io::Error) -> io::Error {
+pub(crate) fn add_file_name_context(file: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
 }
 

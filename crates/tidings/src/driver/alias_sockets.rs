@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::seeds::{is_alias, map_to_socket_family, socket_address_family};
+use crate::net::{map_to_socket_family, socket_address_family};
+use crate::seeds::is_alias;
 use crate::transport::ByteStream;
 use crate::transport::binding::bind_sockets;
 use crate::transport::socket::{DatagramSocket, StreamListener, Udp};

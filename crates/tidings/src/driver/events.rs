@@ -7,13 +7,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Driver;
-use super::missing_members::adopt_missing_members;
 use crate::membership::live_nodes::LiveSnapshot;
+use crate::membership::missing_members::adopt_missing_members;
 
 impl Driver {
     /// Passes the core's events to their readers. Readers of the snapshot see all of them take effect at once,
     /// because they may belong to one atomic write, or to the state with which a node starts.
-    pub(super) fn emit_events(&mut self) {
+    pub(crate) fn emit_events(&mut self) {
         let events: Vec<Event> = std::iter::from_fn(|| self.core.poll_event()).collect();
         for event in &events {
             self.record_event(event);

@@ -14,14 +14,14 @@ use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
 use super::alias_sockets::AliasSockets;
-use super::keyring_manager::publish_own_description;
+use super::own_description::publish_own_description;
 use super::{Driver, SeedRetrySocket};
 use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status_builder::DriverStats;
 use crate::error::Error;
-use crate::net::is_local_ip;
+use crate::net::{is_local_ip, socket_address_family, source_address};
 use crate::runtime::clock::Clock;
-use crate::seeds::{ContactPoints, socket_address_family, source_ip_for};
+use crate::seeds::ContactPoints;
 use crate::transport::binding::{bind_sockets, choose_advertised_address};
 use crate::transport::socket::{DatagramSocket, StreamListener};
 
@@ -226,7 +226,7 @@ impl AddressUpdater<'_> {
                 .iter()
                 .filter(|remote| remote.is_ipv4() == is_ipv4)
                 .take(MAX_ROUTE_LOOKUPS)
-                .filter_map(|remote| source_ip_for(*remote).map(|source_ip| (remote.ip(), source_ip)))
+                .filter_map(|remote| source_address(*remote).map(|source_ip| (remote.ip(), source_ip)))
                 .collect();
             if !is_lost && routes.iter().any(|(_, source_ip)| *source_ip == listen_address.ip()) {
                 return None;

@@ -25,7 +25,7 @@ pub(super) enum SocketId {
 
 /// Everything through which the node reaches the network. Dropping it frees the node's ports, and then their
 /// reservation.
-pub(super) struct NetworkIo {
+pub(crate) struct NetworkIo {
     pub(super) socket: DatagramSocket,
     pub(super) seed_socket: SeedRetrySocket,
     pub(super) aliases: AliasSockets,
@@ -37,7 +37,7 @@ pub(super) struct NetworkIo {
     /// The time until which the driver accepts no streams, as a backoff after an accept error. `None` if
     /// there was no error.
     pub(super) accept_paused_until: Option<Instant>,
-    pub(super) streams: PeerStreams,
+    pub(crate) streams: PeerStreams,
     pub(super) stream_events: mpsc::Receiver<(StreamId, StreamEvent)>,
     /// The running tests of other nodes' ports. Each task returns its check if the ports are closed.
     pub(super) port_checks: JoinSet<Option<PortCheck>>,

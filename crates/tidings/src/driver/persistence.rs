@@ -14,9 +14,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::keyring_manager::publish_own_description;
+use super::own_description::publish_own_description;
 use super::{Driver, WriteReplySender, join_task_if_running, respond};
-use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
+use crate::diagnostics::status_builder::DriverStats;
 use crate::disk::{Disk, SavedPeers};
 use crate::error::Error;
 use crate::runtime::clock::Clock;
@@ -37,14 +37,14 @@ const MAX_SAVED_PEERS: usize = 256;
 const JOINT_SHUTDOWN_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 /// The data directory, and the progress of the saves to it.
-pub(super) struct Persistence {
+pub(crate) struct Persistence {
     disk: Option<Arc<Disk>>,
     pub(super) state_save_task: Option<JoinHandle<(PersistMark, io::Result<()>)>>,
     pub(super) pending_save: PendingSave,
     pub(super) peers_save_task: Option<JoinHandle<io::Result<SavedPeers>>>,
     /// The check for files that were deleted from the data directory, if it is running.
     pub(super) file_restore_task: Option<JoinHandle<io::Result<()>>>,
-    pub(super) saved_peers: SavedPeers,
+    pub(crate) saved_peers: SavedPeers,
     peer_save_waiters: PeerSaveWaiters,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
     pub(super) peer_save_deadline: Instant,
@@ -137,20 +137,6 @@ impl Driver {
         let is_failing = self.stats.state_save_error.is_some();
         if std::mem::replace(&mut self.own_description.disk_failing, is_failing) != is_failing {
             publish_own_description(&mut self.core, self.clock.now(), &self.own_description);
-        }
-    }
-
-    /// Tells the other nodes which of the saved members have not returned.
-    pub(super) fn publish_missing_members_if_due(&mut self) {
-        if !self.missing_member_sync.is_due(&self.core) {
-            return;
-        }
-        let now = self.clock.now();
-        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
-        let names = self.missing_member_sync.next_names(&view);
-        if names != self.own_description.missing {
-            self.own_description.missing = names;
-            publish_own_description(&mut self.core, now, &self.own_description);
         }
     }
 

@@ -8,12 +8,13 @@ use tidings_core::{Body, Envelope, MessageSource, Mode, Moment, NodeId, StreamEn
 use tokio::time::Instant;
 
 use super::Driver;
-use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use super::network_io::SocketId;
 use crate::diagnostics::seed_contacts;
-use crate::seeds::canonical_address;
+use crate::encryption::keyring_manager::read_clock_and_renew_session_if_jumped;
+use crate::net::canonical_address;
 use crate::transport::ByteStream;
 use crate::transport::peer_streams::{ENCRYPTED_PREFIX_BYTE, StreamEvent};
+use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// The maximum number of datagrams to receive in a row before the event loop handles other work.
 const MAX_RECEIVE_BATCH: usize = 64;
@@ -153,7 +154,7 @@ impl Driver {
         let now = read_clock_and_renew_session_if_jumped(&mut self.clock, &mut self.encryptor);
         let decoded = if let Some(encryption) = &mut self.encryptor {
             let decoded = encryption.decrypt_datagram(now, from, bytes);
-            let key = encryption.unknown_peer_key_fingerprint(now);
+            let key = encryption.unknown_peer_key_fingerprint(now, DROP_WARNING_WINDOW);
             if let (Some(key), None) = (&key, &self.stats.unknown_peer_key_fingerprint) {
                 tracing::warn!(
                     key, %from,

@@ -11,20 +11,20 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::alias_sockets::AliasSockets;
-use super::keyring_manager::read_clock_and_renew_session_if_jumped;
 use super::seed_retry_socket::SeedRetrySocket;
-use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
+use crate::diagnostics::gossip_exchange_log::ExchangeLog;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::encryption::Encryptor;
+use crate::encryption::keyring_manager::read_clock_and_renew_session_if_jumped;
+use crate::net::map_to_socket_family;
 use crate::runtime::clock::Clock;
-use crate::seeds::map_to_socket_family;
 use crate::testing::fault_injection::{FaultAction, FaultInjector};
 use crate::transport::peer_streams::PeerStreams;
 use crate::transport::socket::DatagramSocket;
 
 impl Driver {
     /// Returns a [`Transmitter`] that borrows the driver fields that sending needs.
-    pub(super) fn transmitter(&mut self) -> Transmitter<'_> {
+    pub(crate) fn transmitter(&mut self) -> Transmitter<'_> {
         Transmitter {
             codec: &self.codec,
             socket: &self.network.socket,
@@ -57,18 +57,10 @@ impl Driver {
             .as_ref()
             .map_or(protocol_deadline, |fault_injector| fault_injector.next_wakeup(protocol_deadline))
     }
-
-    /// Returns the recent gossip exchanges. The call also turns on the exchange log, which stays on for a
-    /// while.
-    pub(super) fn recent_exchanges(&mut self) -> Vec<Exchange> {
-        self.exchange_log
-            .get_or_insert_with(|| Box::new(ExchangeLog::new()))
-            .read_exchanges_and_keep_recording()
-    }
 }
 
 /// The part of the driver that sends datagrams and opens streams, with encryption and injected faults.
-pub(super) struct Transmitter<'a> {
+pub(crate) struct Transmitter<'a> {
     codec: &'a MessageCodec,
     socket: &'a DatagramSocket,
     seed_socket: &'a SeedRetrySocket,
@@ -83,7 +75,7 @@ pub(super) struct Transmitter<'a> {
 }
 
 impl Transmitter<'_> {
-    pub(super) async fn send_message(&mut self, to: SocketAddr, envelope: &Envelope) {
+    pub(crate) async fn send_message(&mut self, to: SocketAddr, envelope: &Envelope) {
         let message = &envelope.message;
         // The log exists only while a user reads it, so most sends skip this.
         if let Some(exchange_log) = &mut self.exchange_log {

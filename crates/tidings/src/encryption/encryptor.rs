@@ -14,7 +14,6 @@ use tidings_encryption::{DatagramCipher, Keyring};
 
 use crate::encryption::key_file::{self, KeyChange, KeySource, SharedKeyFile};
 use crate::error::Error;
-use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 /// How long a reload waits for the key file to be read.
 const KEY_FILE_RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -325,10 +324,9 @@ impl Encryptor {
     }
 
     /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is
-    /// unauthenticated, so it is reported only for `DROP_WARNING_WINDOW` (five minutes), like the warnings
-    /// about dropped messages.
-    pub(crate) fn unknown_peer_key_fingerprint(&self, now: Moment) -> Option<String> {
-        let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < DROP_WARNING_WINDOW)?;
+    /// unauthenticated, so it is reported only for `max_age`.
+    pub(crate) fn unknown_peer_key_fingerprint(&self, now: Moment, max_age: Duration) -> Option<String> {
+        let hint = self.datagram_cipher.key_hint().filter(|hint| now.since(hint.at) < max_age)?;
         Some(hint.key.to_string())
     }
 

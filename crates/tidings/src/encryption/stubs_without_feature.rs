@@ -3,6 +3,7 @@
 //! The types are uninhabited, so an `Option` of one is always `None` and their methods can never be called.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use tidings_core::{Config, Envelope, Moment, WallClock};
 
@@ -132,7 +133,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn unknown_peer_key_fingerprint(&self, _: Moment) -> Option<String> {
+    pub(crate) fn unknown_peer_key_fingerprint(&self, _: Moment, _: Duration) -> Option<String> {
         match self.0 {}
     }
 

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use tidings_core::UnresponsiveNodes;
-use tidings_services::Registration;
 use tokio::sync::broadcast;
 
 use super::Node;
@@ -144,10 +143,4 @@ impl Node {
     pub async fn wait_for_silent(&self, check_interval: Duration) -> Result<UnresponsiveNodes, Error> {
         self.call_driver(|reply| Command::WaitForSilentNode(check_interval, reply)).await
     }
-}
-
-/// Returns a [watch](Node::watch) of the keys under `service/` as lookups see them, for the agent's Consul
-/// catalog. It may repeat a value, and its [position](Watch::position) has no meaning.
-pub async fn watch_registrations(node: &Node) -> Result<Watch, Error> {
-    Watch::new(node.commands.downgrade(), Registration::PREFIX.to_owned(), WatchSource::Lookups).await
 }

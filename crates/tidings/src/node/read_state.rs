@@ -141,11 +141,3 @@ impl Node {
         self.inspect_state(|view| view.core.forgotten_nodes(view.now.moment)).await
     }
 }
-
-/// Returns whether a missing member may be running, because it had not left.
-pub async fn may_miss_running_member(node: &Node) -> Result<bool, Error> {
-    node.inspect_state(|view| {
-        view.missing_members().iter().any(|name| !view.stats.previously_departed.contains(name))
-    })
-    .await
-}

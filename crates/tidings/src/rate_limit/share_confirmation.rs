@@ -11,7 +11,6 @@ use std::time::Duration;
 use tidings_core::NodeView;
 use tokio::task::JoinHandle;
 
-use crate::driver::Command;
 use crate::error::Error;
 use crate::node::Node;
 use crate::rate_limit::SharedRateLimit;
@@ -32,7 +31,8 @@ impl ShareConfirmationQuery {
     /// Asks all nodes for their view of the cluster, to learn whether they have this node's latest writes.
     /// This node must already have published its claimed shares of `limits`.
     pub(super) async fn begin(node: &Node, limits: &[Arc<SharedRateLimit>]) -> Result<Self, Error> {
-        let replies = node.call_driver(|reply| Command::QueryViews(CONFIRMATION_TIMEOUT, reply)).await??;
+        let replies =
+            node.run_in_driver(|driver, now| driver.start_views_query(now, CONFIRMATION_TIMEOUT)).await??;
         let limits = limits.iter().map(Arc::downgrade).collect();
         Ok(Self { limits, query_task: tokio::spawn(replies.collect_membership_views()) })
     }

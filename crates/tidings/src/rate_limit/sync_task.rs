@@ -13,7 +13,6 @@ use tidings_services::limit::{Ledger, Membership, PeerLedger, Quota};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::node::monitoring::status_without_digest;
 use crate::node::{Node, WeakNode};
 use crate::rate_limit::share_confirmation::ShareConfirmationQuery;
 use crate::rate_limit::{RateLimitRegistry, RateLimitState, SharedRateLimit, SyncTaskSignal};
@@ -125,7 +124,8 @@ impl RateLimitSyncTask {
         limits: &RateLimitRegistry,
     ) -> Result<NodeCountForNewLimits, Error> {
         if !self.has_joined {
-            self.has_joined = status_without_digest(&self.upgrade_node()?).await?.joined;
+            self.has_joined =
+                self.upgrade_node()?.inspect_state(|view| view.status_without_digest()).await?.joined;
         }
         if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
             return Ok(NodeCountForNewLimits::NotNeeded);

@@ -6,8 +6,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tidings_core::{Moment, Time, WallClock};
 
-use crate::transport::memory_network::Network;
-
 /// The source of the node's monotonic time and wall-clock time.
 ///
 /// Monotonic time is tokio's clock, so that tests can pause it, plus the time that the machine spent
@@ -65,10 +63,9 @@ impl Clock {
         }
     }
 
-    /// Creates a clock that follows the virtual time of `network`, or the system's time if `network` is
-    /// `None`.
-    pub(crate) fn for_network(network: Option<&Network>) -> Self {
-        Self { simulated_wall_clock_origin: network.map(Network::clock_origin), ..Self::start() }
+    /// Creates a clock whose wall time follows tokio's clock from `origin`, a tokio instant and its Unix time.
+    pub(crate) fn simulated(origin: (tokio::time::Instant, Duration)) -> Self {
+        Self { simulated_wall_clock_origin: Some(origin), ..Self::start() }
     }
 
     pub(crate) fn now(&mut self) -> Time {

@@ -38,32 +38,14 @@ pub struct DrainReport {
 /// node.
 const DRAIN_CONFIRMATION_TOPIC: &str = "tidings/known";
 /// How long a leaving node waits for the others to confirm that its instances are out of service.
-const DRAIN_ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DRAIN_ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of nodes that a drain asks for a receipt at once.
 const MAX_RECEIPT_REQUESTS: usize = 64;
 
 /// The nodes that have confirmed a drain in either way.
-type ConfirmedNodes = Mutex<BTreeSet<NodeName>>;
+pub(crate) type ConfirmedNodes = Mutex<BTreeSet<NodeName>>;
 
 impl Node {
-    /// Gives the shared keys that this leaving node publishes time to reach its peers. Only a query proves that,
-    /// because a health receipt can overtake them.
-    pub(crate) async fn hand_over_shared_keys(&self) -> Result<(), Error> {
-        if !self.call_driver(Command::BeginSharedHandover).await? {
-            return Ok(());
-        }
-        let confirmed = ConfirmedNodes::default();
-        let hand_over = async {
-            self.confirm_by_query(&confirmed, DRAIN_ON_LEAVE_TIMEOUT).await?;
-            // After a cluster's first write, the new keepers also need this node's endorsement.
-            self.shared()?.wait_for_confirmations().await
-        };
-        tokio::select! {
-            Ok(()) = hand_over => Ok(()),
-            result = self.runtime().sleep(DRAIN_ON_LEAVE_TIMEOUT) => result,
-        }
-    }
-
     /// Takes all of this node's healthy service instances out of service before the node leaves. Returns once
     /// all live nodes have confirmed the change, or after [`DRAIN_ON_LEAVE_TIMEOUT`].
     pub(crate) async fn drain_all_instances(&self) -> Result<(), Error> {
@@ -123,10 +105,13 @@ impl Node {
     }
 
     /// Adds the nodes that respond to a query to `confirmed`, until all have or `timeout` has passed.
-    async fn confirm_by_query(&self, confirmed: &ConfirmedNodes, timeout: Duration) -> Result<(), Error> {
+    pub(crate) async fn confirm_by_query(
+        &self,
+        confirmed: &ConfirmedNodes,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
-        let build_command = |reply| Command::Query(topic.clone(), Value::from(b""), timeout, reply);
-        let mut replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let mut replies = self.start_query(topic, Value::from(b""), timeout).await?;
         while let Some(node) = replies.next_responder().await {
             confirmed.lock().await.insert(node);
         }
@@ -163,7 +148,10 @@ impl Node {
             pending.rotate_left(first);
             pending.truncate(MAX_RECEIPT_REQUESTS);
             request_count += pending.len();
-            self.send_command(Command::RequestHealthReceipts(pending)).await?;
+            self.send_command(Command::Run(Box::new(move |driver, now| {
+                driver.core.request_health_receipts(now, &pending);
+            })))
+            .await?;
         }
     }
 }

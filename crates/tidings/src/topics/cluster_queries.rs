@@ -164,10 +164,11 @@ pub(crate) async fn send_answer(
 ) -> Result<bool, Error> {
     let Some((query_id, subscriber_index)) = parse_query_id(id) else { return Ok(false) };
     let (reply, response) = oneshot::channel();
-    commands
-        .send(Command::AnswerQuery(query_id, subscriber_index, value, reply))
-        .await
-        .map_err(|_| Error::Stopped)?;
+    let answer = Command::run(
+        move |driver, now| Ok(driver.core.answer_query(now, query_id, subscriber_index, value)?),
+        reply,
+    );
+    commands.send(answer).await.map_err(|_| Error::Stopped)?;
     response.await.map_err(|_| Error::Stopped)?
 }
 

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpListener;
 
 use crate::error::Error;
+use crate::net::{self, canonical_address, socket_address_family};
 use crate::transport::socket::{DatagramSocket, Sockets, StreamConnector, StreamListener, Udp};
-use crate::{net, seeds};
 
 /// Chooses the address to advertise for a socket that is bound to `local`.
 ///
@@ -17,18 +17,17 @@ pub(crate) fn choose_advertised_address(
     advertise: &[SocketAddr],
     local: SocketAddr,
 ) -> Result<SocketAddr, Error> {
-    let mut candidates = advertise.iter().copied().map(seeds::canonical_address);
+    let mut candidates = advertise.iter().copied().map(canonical_address);
     let is_link_local =
         |address: &SocketAddr| matches!(address.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-    let is_usable = |address: &SocketAddr| {
-        seeds::socket_address_family(local).covers(*address) && !is_link_local(address)
-    };
+    let is_usable =
+        |address: &SocketAddr| socket_address_family(local).covers(*address) && !is_link_local(address);
     let mut address = match candidates.clone().find(is_usable) {
         Some(address) => address,
         None => match candidates.next() {
             Some(address) if is_link_local(&address) => return Err(Error::LinkLocal { address }),
             Some(address) => return Err(Error::OtherFamily { address, listen: local }),
-            None => seeds::canonical_address(local),
+            None => canonical_address(local),
         },
     };
     if address.port() == 0 {

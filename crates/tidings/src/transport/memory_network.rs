@@ -13,9 +13,9 @@ use tokio::io::duplex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::runtime::clock;
+use crate::net::{DEFAULT_PORT, parse_address};
+use crate::runtime::clock::{self, Clock};
 use crate::runtime::resource_reservations::{IN_PROCESS_RELEASE_TIMEOUT, RETRY_INTERVAL};
-use crate::seeds::{DEFAULT_PORT, parse_address};
 use crate::transport::{ByteStream, Transport};
 
 /// An in-memory network for tests. Clones refer to the same network.
@@ -194,7 +194,7 @@ impl Network {
     }
 
     /// Returns the origin of all nodes' clocks, as a tokio instant and as Unix time.
-    pub(crate) fn clock_origin(&self) -> (Instant, Duration) {
+    fn clock_origin(&self) -> (Instant, Duration) {
         *self.0.clock_origin.get_or_init(|| (Instant::now(), clock::unix_time()))
     }
 
@@ -271,4 +271,9 @@ impl Drop for MemoryTransport {
 async fn receive_from_inbox<T>(inbox: &Inbox<T>) -> io::Result<(T, SocketAddr)> {
     // The channel stays open while the transport exists, because the network holds the sender.
     inbox.lock().await.recv().await.ok_or(io::ErrorKind::BrokenPipe.into())
+}
+
+/// Creates a clock that follows the virtual time of `network`, or the system's time if `network` is `None`.
+pub(crate) fn clock_for(network: Option<&Network>) -> Clock {
+    network.map(Network::clock_origin).map_or_else(Clock::start, Clock::simulated)
 }

@@ -20,8 +20,8 @@ use super::diagnosis::{ClockDifference, StreamDiagnosis};
 use super::probe_target::{ProbeKind, ProbeTarget};
 use crate::encryption::Encryptor;
 use crate::error::Error;
+use crate::net::{canonical_address, map_to_socket_family};
 use crate::runtime::clock::wall_clock_now;
-use crate::seeds::{canonical_address, map_to_socket_family};
 use crate::transport::peer_streams::{ENCRYPTED_PREFIX_BYTE, PeerStreams, StreamEvent};
 use crate::transport::socket::{StreamConnector, icmp_errors};
 

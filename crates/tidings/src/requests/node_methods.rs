@@ -1,15 +1,15 @@
 //! The methods of [`Node`] that ask another node to change one of its keys.
 //!
-//! All of them end in `request_change`. The driver keeps the request pending until the owner responds, the
+//! All requests end in `request_change`. The driver keeps the request pending until the owner responds, the
 //! timeout passes, or the caller is cancelled.
 
 use std::time::Duration;
 
-use tidings_core::{Key, NodeName, Request, RequestOutcome, Revision, Value, WriteError};
+use tidings_core::{Key, NodeName, Request, RequestOutcome, RequestPolicy, Revision, Value, WriteError};
 
-use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::node::{Node, WRITE_RETRY_TIMEOUT};
 
 /// How long a change request waits for the key owner's response by default. This spans several gossip rounds,
 /// because if rumors do not deliver the request and the response, both have to travel by anti-entropy.
@@ -17,7 +17,8 @@ const DEFAULT_CHANGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// # Requests to other owners
 ///
-/// Only its owner can change a key. These methods ask another node to change one of its keys.
+/// Only its owner can change a key. These methods ask another node to change one of its keys, and choose what
+/// other nodes may ask of this one.
 impl Node {
     /// Asks the node `owner` to set one of its keys to `value`, whatever the key's current revision. This is
     /// a shorthand for [`request`](Self::request).
@@ -128,7 +129,31 @@ impl Node {
                 Err(error) => Err(error),
             };
         }
-        let build_command = |reply| Command::RequestChange(owner.clone(), request.clone(), timeout, reply);
+        let build_command = |reply| {
+            let (owner, request) = (owner.clone(), request.clone());
+            Command::Run(Box::new(move |driver, now| {
+                driver.request_change(now, owner, request, timeout, reply)
+            }))
+        };
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT.min(timeout), build_command).await
+    }
+
+    /// Replaces the patterns of the keys that other nodes may ask this node to change: see
+    /// [`Builder::allow_requests`](crate::Builder::allow_requests).
+    ///
+    /// The patterns apply to every request that arrives after this method returns. They also replace a
+    /// callback set with [`Builder::decide_requests`](crate::Builder::decide_requests).
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
+    pub async fn set_allowed_requests<S: Into<String>>(
+        &self,
+        patterns: impl IntoIterator<Item = S>,
+    ) -> Result<(), Error> {
+        let patterns = patterns.into_iter().map(Into::into).collect();
+        self.run_in_driver(move |driver, _| driver.core.set_policy(RequestPolicy::Keys(patterns))).await
     }
 }

@@ -3,13 +3,14 @@
 //! The settings correspond to methods of the builder, and last until the node stops.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use tidings_core::{NodeName, RemovedNode, RequestPolicy};
+use tidings_core::{NodeName, RemoveError, RemovedNode, Time};
 
-use super::Node;
-use crate::driver::Command;
+use crate::driver::{Command, Driver};
 use crate::error::Error;
-use crate::seeds;
+use crate::node::Node;
+use crate::seeds::{self, Seed};
 
 /// # Administration
 ///
@@ -27,8 +28,8 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn add_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::parse_seeds(seeds, self.shared.network.as_ref())?;
-        self.call_driver(|reply| Command::UpdateSeeds(seeds, true, reply)).await
+        let seeds = seeds::parse_seeds(seeds, self.network())?;
+        self.run_in_driver(move |driver, _| driver.update_seeds(seeds, true)).await
     }
 
     /// Replaces this node's seeds, or its neighbours if it was started with
@@ -41,8 +42,8 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn set_seeds<S: AsRef<str>>(&self, seeds: impl IntoIterator<Item = S>) -> Result<(), Error> {
-        let seeds = seeds::parse_seeds(seeds, self.shared.network.as_ref())?;
-        self.call_driver(|reply| Command::UpdateSeeds(seeds, false, reply)).await
+        let seeds = seeds::parse_seeds(seeds, self.network())?;
+        self.run_in_driver(move |driver, _| driver.update_seeds(seeds, false)).await
     }
 
     /// Changes the address at which other nodes reach this node, and gossips it to the cluster.
@@ -60,25 +61,6 @@ impl Node {
         self.call_driver(|reply| Command::Advertise(address, reply)).await?
     }
 
-    /// Replaces the patterns of the keys that other nodes may ask this node to change: see
-    /// [`Builder::allow_requests`](crate::Builder::allow_requests).
-    ///
-    /// The patterns apply to every request that arrives after this method returns. They also replace a
-    /// callback set with [`Builder::decide_requests`](crate::Builder::decide_requests).
-    ///
-    /// # Errors
-    /// Returns [`Error::Stopped`] if the node has stopped.
-    ///
-    /// # Cancel safety
-    /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
-    pub async fn set_allowed_requests<S: Into<String>>(
-        &self,
-        patterns: impl IntoIterator<Item = S>,
-    ) -> Result<(), Error> {
-        let patterns = patterns.into_iter().map(Into::into).collect();
-        self.reconfigure_core(move |core| core.set_policy(RequestPolicy::Keys(patterns))).await
-    }
-
     /// Sets for how many gossip intervals probes must fail before a node is marked as unreachable: see
     /// [`Builder::patience`](crate::Builder::patience).
     ///
@@ -89,7 +71,7 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn set_patience(&self, intervals: u32) -> Result<(), Error> {
-        self.reconfigure_core(move |core| core.set_patience(intervals)).await?.map_err(Error::from)
+        self.run_in_driver(move |driver, _| driver.core.set_patience(intervals)).await?.map_err(Error::from)
     }
 
     /// Removes a node that no longer runs from the cluster, together with its keys.
@@ -105,6 +87,69 @@ impl Node {
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn remove(&self, name: &str) -> Result<RemovedNode, Error> {
         let name = NodeName::new(name)?;
-        self.call_driver(|reply| Command::RemoveNode(name, reply)).await?
+        self.run_in_driver(move |driver, now| driver.remove_node(now, &name)).await?
+    }
+}
+
+/// Returns whether a missing member may be running, because it had not left.
+pub async fn may_miss_running_member(node: &Node) -> Result<bool, Error> {
+    node.inspect_state(|view| {
+        view.missing_members().iter().any(|name| !view.stats.previously_departed.contains(name))
+    })
+    .await
+}
+
+impl Driver {
+    /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
+    /// node's restart that has not been seen since.
+    fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
+        let address = self.core.address_and_generation(name).map(|(address, _)| address);
+        let result = self.core.remove(now, name);
+        if result.is_ok() {
+            self.on_node_removed(address);
+        }
+        if matches!(result, Err(RemoveError::Unknown { .. }))
+            && self.stats.missing_previous_members.contains(name)
+        {
+            // No node has known this member since the restart, so the list of missing members is its only
+            // trace.
+            self.stats.missing_previous_members.retain(|missing| missing != name);
+            let departed = &self.stats.previously_departed;
+            self.stats.remembers_peers &=
+                self.stats.missing_previous_members.iter().any(|missing| !departed.contains(missing));
+            self.missing_member_sync.on_member_removed();
+            self.on_node_removed(None);
+            return Ok(RemovedNode {
+                was: None,
+                quiet: Duration::ZERO,
+                keys: 0,
+                remembered_for: Duration::ZERO,
+            });
+        }
+        Ok(result?)
+    }
+
+    /// Replaces the seeds (or the neighbours) with `seeds`. With `keep_existing`, the current ones are kept
+    /// as well.
+    fn update_seeds(&mut self, mut seeds: Vec<Seed>, keep_existing: bool) {
+        if keep_existing && let Some(current_seeds) = &self.contact_points.resolved {
+            seeds.extend(current_seeds.borrow().configured_seeds());
+        }
+        let resolved_seeds = if seeds.is_empty() {
+            None
+        } else {
+            Some(seeds::spawn_resolver(
+                seeds,
+                seeds::SavedAnswers::new(),
+                &self.contact_points.is_node_isolated,
+            ))
+        };
+        self.stats.seeds.clone_from(&resolved_seeds);
+        self.stats.has_seed_news = true;
+        let addresses =
+            resolved_seeds.as_ref().map_or_else(Vec::new, |receiver| receiver.borrow().addresses());
+        self.contact_points.resolved = resolved_seeds;
+        let now = self.clock.now();
+        self.contact_points.apply_to_core(&mut self.core, now, addresses);
     }
 }

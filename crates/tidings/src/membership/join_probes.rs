@@ -9,7 +9,7 @@ use tidings_core::{
 };
 use tokio::sync::mpsc;
 
-use super::Driver;
+use crate::driver::Driver;
 use crate::transport::peer_streams::ENCRYPTED_PREFIX_BYTE;
 
 /// A query that asks the node at `address` which process holds the name with the id `subject`.
@@ -35,7 +35,7 @@ pub(crate) enum JoinProbeReply {
 
 impl Driver {
     /// Sends `probe`, and keeps it so that its reply can be delivered.
-    pub(super) async fn send_join_probe(&mut self, probe: JoinProbe) {
+    pub(crate) async fn send_join_probe(&mut self, probe: JoinProbe) {
         // A heartbeat of zero says that the sender only checks the name, and does not claim it.
         let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
         let message = Message {
@@ -51,7 +51,7 @@ impl Driver {
     }
 
     /// Delivers `message` to the join probe that it belongs to. Returns whether there is such a probe.
-    pub(super) fn deliver_join_reply(&self, message: &Message) -> bool {
+    pub(crate) fn deliver_join_reply(&self, message: &Message) -> bool {
         let reply = if let Body::NameQueryResponse(holder) = message.body {
             JoinProbeReply::Answer(message.sender.id, holder)
         } else if let Body::NameQuery(_) = message.body {
@@ -69,7 +69,7 @@ impl Driver {
     }
 
     /// Notifies the join probes of the address `from` if `datagram` hints at a key that this node lacks.
-    pub(super) fn deliver_join_key_hint(&self, datagram: &[u8], from: SocketAddr) {
+    pub(crate) fn deliver_join_key_hint(&self, datagram: &[u8], from: SocketAddr) {
         let [ENCRYPTED_PREFIX_BYTE, 3, fingerprint @ ..] = datagram else { return };
         let Ok(fingerprint) = fingerprint.try_into().map(u32::from_be_bytes) else { return };
         for probe in self.replies.join_probes.iter().filter(|probe| probe.address == from) {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tidings_core::MemberState;
 use tokio::time::Instant;
 
-use crate::disk::installation::Installation;
-use crate::driver::Command;
+use crate::encryption::KeyFileReload;
+use crate::encryption::installation::Installation;
 use crate::encryption::key_file::KeyChange;
 use crate::error::Error;
 use crate::node::Node;
@@ -52,7 +52,9 @@ impl Node {
     /// - [`Error::DataDir`]: the change was made, but cannot be recorded in the data directory.
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn require_encryption(&self, is_required: bool) -> Result<(), Error> {
-        let locked_out = self.call_driver(|reply| Command::RequireEncryption(is_required, reply)).await?;
+        let locked_out = self
+            .run_in_driver(move |driver, _| driver.keyring_manager().require_encryption(is_required))
+            .await?;
         if !locked_out.is_empty() {
             return Err(Error::LockedOut { nodes: locked_out });
         }
@@ -65,7 +67,9 @@ impl Node {
         &self,
         update: impl FnOnce(&Installation) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Result<(), Error> {
-        let Some(installation) = self.call_driver(Command::Installation).await? else { return Ok(()) };
+        let Some(installation) = self.run_in_driver(|driver, _| driver.installation.clone()).await? else {
+            return Ok(());
+        };
         let task = async move { tokio::task::spawn_blocking(move || update(&installation)).await };
         self.runtime().run(task).await?.unwrap_or(Err(Error::Stopped))
     }
@@ -93,7 +97,7 @@ impl Node {
     /// After an error, call this method again with the same key to resume the rotation.
     #[cfg(feature = "encryption")]
     pub async fn rotate_keys(&self, key: &str, timeout: Duration) -> Result<(), Error> {
-        let has_key_file = self.call_driver(Command::BeginKeyReload).await?.is_some();
+        let has_key_file = self.begin_key_file_reload().await?.is_some();
         if !has_key_file
             && self.descriptions().await?.get(self.name()).is_some_and(|own| !own.keys.is_empty())
         {
@@ -131,7 +135,7 @@ impl Node {
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn install_keys(&self, keys: impl Into<String>) -> Result<(), Error> {
         let change = KeyChange::Install(keys.into());
-        self.call_driver(|reply| Command::ChangeKeyring(change, false, reply)).await?
+        self.change_keyring(change, false).await
     }
 
     /// Waits until all live nodes that use encryption have saved the same keys as this node, in the same
@@ -188,7 +192,7 @@ impl Node {
     /// - [`Error::Stopped`]: the node has stopped.
     pub async fn use_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::MakePrimary(fingerprint.into());
-        self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
+        self.change_keyring(change, is_forced).await
     }
 
     /// Removes the key with the given fingerprint from all nodes. With `is_forced`, the key is removed even
@@ -199,7 +203,17 @@ impl Node {
     /// with the key.
     pub async fn remove_key(&self, fingerprint: impl Into<String>, is_forced: bool) -> Result<(), Error> {
         let change = KeyChange::Remove(fingerprint.into());
-        self.call_driver(|reply| Command::ChangeKeyring(change, is_forced, reply)).await?
+        self.change_keyring(change, is_forced).await
+    }
+
+    /// Changes the keys of the cluster. With `is_forced`, it does so even if that locks out some nodes.
+    async fn change_keyring(&self, change: KeyChange, is_forced: bool) -> Result<(), Error> {
+        self.run_in_driver(move |driver, _| driver.keyring_manager().change_keys(&change, is_forced)).await?
+    }
+
+    /// Starts a reload of the key file. Returns `None` if the node has no key file.
+    async fn begin_key_file_reload(&self) -> Result<Option<KeyFileReload>, Error> {
+        self.run_in_driver(|driver, _| driver.keyring_manager().begin_key_file_reload()).await
     }
 }
 
@@ -209,14 +223,14 @@ pub async fn reload_keys_and_check_peers(
     node: &Node,
     adopted_key: Option<String>,
 ) -> Result<(bool, Option<String>), Error> {
-    let Some(reload) = node.call_driver(Command::BeginKeyReload).await? else { return Ok((false, None)) };
+    let Some(reload) = node.begin_key_file_reload().await? else { return Ok((false, None)) };
     let keys = node.runtime().run(reload.read()).await??;
     let fingerprints = keys.fingerprints();
     node.update_installation(move |installation| {
         installation.admit_keys(fingerprints, adopted_key.as_deref())
     })
     .await?;
-    if !node.call_driver(|reply| Command::FinishKeyReload(keys, reply)).await? {
+    if !node.run_in_driver(|driver, _| driver.keyring_manager().finish_key_file_reload(keys)).await? {
         return Ok((false, None));
     }
     Ok((true, node.inspect_state(|view| view.key_lockout_warning()).await?))

@@ -1,15 +1,14 @@
 //! The methods of [`Node`] for publishing, subscribing and querying.
 //!
-//! The crate's `topics` and `queries` modules deliver the messages and collect the answers.
+//! `Subscription` delivers the messages, and `cluster_queries` collects the answers.
 
 use std::time::Duration;
 
 use tidings_core::{PublisherSummary, Topic, Value};
 
-use super::{Node, WRITE_RETRY_TIMEOUT};
-use crate::driver::Command;
 use crate::error::Error;
-use crate::topics::cluster_queries::{self, Answers};
+use crate::node::Node;
+use crate::topics::cluster_queries::{self, Answers, QueryReplyReceiver};
 use crate::topics::publish_receipt::PublishReceipt;
 use crate::topics::{StartPosition, Subscription};
 
@@ -84,8 +83,8 @@ impl Node {
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
         Subscription::new(
-            self.commands.downgrade(),
-            self.shared.network.clone(),
+            self.commands().downgrade(),
+            self.network().cloned(),
             topic,
             StartPosition::MaxAge(max_age),
         )
@@ -108,8 +107,8 @@ impl Node {
     ) -> Result<Subscription, Error> {
         let topic = Topic::new(topic.as_ref())?;
         Subscription::new(
-            self.commands.downgrade(),
-            self.shared.network.clone(),
+            self.commands().downgrade(),
+            self.network().cloned(),
             topic,
             StartPosition::ResumeFrom(position.into()),
         )
@@ -172,9 +171,7 @@ impl Node {
         timeout: Duration,
     ) -> Result<Answers, Error> {
         let topic = Topic::new(topic.as_ref())?;
-        let value = question.into();
-        let build_command = |reply| Command::Query(topic.clone(), value.clone(), timeout, reply);
-        let replies = self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        let replies = self.start_query(topic, question.into(), timeout).await?;
         let (answers, responders) = replies.collect_answers().await;
         let (silent, older) = self
             .inspect_state(move |view| {
@@ -195,7 +192,20 @@ impl Node {
     /// # Cancel safety
     /// The answer may still be sent if the future is dropped.
     pub async fn answer_query(&self, id: &str, answer: impl Into<Value>) -> Result<bool, Error> {
-        cluster_queries::send_answer(&self.commands, id, answer.into()).await
+        cluster_queries::send_answer(self.commands(), id, answer.into()).await
+    }
+
+    /// Sends a query to the subscribers of `topic`, and collects their replies until `timeout`.
+    pub(crate) async fn start_query(
+        &self,
+        topic: Topic,
+        question: Value,
+        timeout: Duration,
+    ) -> Result<QueryReplyReceiver, Error> {
+        self.write_in_driver(move |driver, now| {
+            driver.replies.queries.start_query(&mut driver.core, now, &topic, question, timeout)
+        })
+        .await
     }
 }
 
@@ -207,8 +217,9 @@ pub async fn publish_with_receipt(
 ) -> Result<PublishReceipt, Error> {
     let topic = Topic::new(topic.as_ref())?;
     let value = message.into();
-    node.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| {
-        Command::Publish(topic.clone(), value.clone(), reply)
+    node.write_in_driver(move |driver, now| {
+        let seq = driver.core.publish(now, &topic, value)?;
+        Ok(PublishReceipt { seq, last_dropped_seq: driver.core.last_dropped_seq(&topic) })
     })
     .await
 }

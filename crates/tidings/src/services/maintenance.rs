@@ -3,9 +3,9 @@
 use tidings_core::Value;
 use tidings_services::{Label, Registration};
 
-use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::node::Node;
 use crate::services::maintenance_mask::{current_reason, truncate, unmask};
 
 /// # Maintenance
@@ -31,8 +31,7 @@ impl Node {
     /// If the future is dropped, the change is either not made, or completed in the background.
     pub async fn set_maintenance(&self, reason: Option<&str>) -> Result<(), Error> {
         let reason = reason.map(|reason| Value::from(truncate(reason, Self::MAX_MAINTENANCE_REASON_BYTES)));
-        let build_command = |reply| Command::SetMaintenance(reason.clone(), reply);
-        self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+        self.write_in_driver(move |driver, now| driver.set_maintenance(now, reason)).await?;
         self.call_driver(Command::WaitUntilSaved).await
     }
 

@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Node;
 use crate::driver::Command;
-use crate::driver::join_probes::{JoinProbe, JoinProbeReply};
 use crate::error::Error;
+use crate::membership::join_probes::{JoinProbe, JoinProbeReply};
 use crate::net::is_local_ip;
+use crate::node::Node;
 use crate::seeds::join_attempt::{JoinAttempt, JoinOutcome};
 use crate::seeds::{self, Seed};
 
@@ -61,7 +61,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe, because it changes nothing.
     pub async fn joined(&self) -> Result<(), Error> {
-        self.call_driver(Command::WaitUntilJoined).await
+        self.call_driver(|reply| Command::Run(Box::new(|driver, _| driver.add_join_waiter(reply)))).await
     }
 
     /// Declares this node the first of its cluster, for a program that knows so, for example from a file lock.
@@ -79,7 +79,12 @@ impl Node {
     /// # Cancel safety
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn found(&self) -> Result<(), Error> {
-        self.call_driver(Command::Found).await
+        self.run_in_driver(|driver, now| {
+            driver.core.found(now);
+            driver.end_seed_check();
+            driver.shared_keys.flush(&mut driver.core);
+        })
+        .await
     }
 
     /// The maximum number of addresses that one call of [`join`](Self::join) contacts.
@@ -102,7 +107,7 @@ impl Node {
         &self,
         targets: impl IntoIterator<Item = S>,
     ) -> Result<Vec<JoinAttempt>, Error> {
-        let targets = seeds::parse_seeds(targets, self.shared.network.as_ref())?;
+        let targets = seeds::parse_seeds(targets, self.network())?;
         let node = self.clone();
         self.runtime().run(async move { node.join_targets(targets).await }).await?
     }
@@ -177,7 +182,10 @@ impl Node {
         }
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
-            self.send_command(Command::Join(address)).await?;
+            self.send_command(Command::Run(Box::new(move |driver, now| {
+                driver.core.handle_join(now, address)
+            })))
+            .await?;
             sleep(RESEND_INTERVAL).await;
             if let Some(name) = self.live_member_name(peer_id).await? {
                 return Ok(JoinOutcome::Joined(name));
@@ -190,7 +198,7 @@ impl Node {
     async fn find_join_obstacle(&self, address: SocketAddr) -> Result<Option<JoinOutcome>, Error> {
         let family = self.inspect_state(|view| view.core.config().reach).await?;
         let is_remote = || !address.ip().is_loopback() && is_local_ip(address.ip()) == Some(false);
-        Ok(if self.call_driver(Command::HasFixedNeighbours).await? {
+        Ok(if self.run_in_driver(|driver, _| driver.contact_points.are_neighbours).await? {
             Some(JoinOutcome::FixedNeighbours)
         } else if address == self.address() {
             Some(JoinOutcome::OwnAddress)

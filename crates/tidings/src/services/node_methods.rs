@@ -1,4 +1,4 @@
-//! The methods of [`Node`] for service discovery, load balancing and rate limits.
+//! The methods of [`Node`] for service discovery and load balancing.
 //!
 //! An instance is a key under `service/` in its node's state, so registering is a write and a lookup is a
 //! local read. The readers that these methods return have their own modules.
@@ -10,10 +10,9 @@ use tidings_services::{
     BalancingStrategy, Instance, Label, Registration, Ring, collect_instances, load_key, mark_drained,
 };
 
-use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
-use crate::rate_limit::{ExpiringCounters, RateLimit};
+use crate::node::{Node, WRITE_RETRY_TIMEOUT};
 use crate::services::balancer::Balancer;
 use crate::services::directory_reader::MembershipInputs;
 use crate::services::drain::{DrainReport, wait_for_write_propagation};
@@ -24,7 +23,7 @@ use crate::services::{Membership, ServiceName, Services};
 
 /// # Services
 ///
-/// Register and discover service instances, balance requests over them, and share rate limits.
+/// Register and discover service instances, and balance requests over them.
 impl Node {
     /// Registers a service instance on this node, or updates its registration. Gossip carries it to all
     /// nodes.
@@ -324,59 +323,6 @@ impl Node {
     /// This method is cancel safe, because it changes nothing.
     pub async fn ring(&self) -> Result<Ring<NodeName>, Error> {
         Ok(self.membership().await?.ring())
-    }
-
-    /// Returns a limit of `per_second` requests per second, shared by all nodes that use the same `name`. See
-    /// [`RateLimit`] for more.
-    ///
-    /// The cluster exceeds the limit by at most its [burst](RateLimit::with_burst) plus one request per node.
-    /// Choose a burst, because the default rejects many requests that arrive at random. For a limit for each client, use
-    /// [`expiring_counters`](Self::expiring_counters) instead.
-    ///
-    /// A new limit works at once, because each node starts with an equal share of the rate. About a third of
-    /// a second later, a node also gets the shares of the nodes that do not use the limit.
-    /// A node that starts to use the limit after that rejects requests until its peers have given it a share.
-    ///
-    /// Calling this again with the same name returns the same limit, and updates its rate. If nodes disagree
-    /// on the rate, the lowest applies to all, and their [status](Self::status) has a warning.
-    ///
-    /// Keep the handle if you can. Without one, the limit ends once it has had no request for a minute and
-    /// has saved up its burst again. The next call then creates a new limit, which has saved up nothing.
-    ///
-    /// # Examples
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), tidings::Error> {
-    /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
-    /// let burst = std::time::Duration::from_secs(1);
-    /// let limit = node.rate_limit("api", 500.0).await?.with_burst(burst);
-    /// if let Err(delay) = limit.try_acquire(1) {
-    ///     println!("too many requests: retry after {delay:?}");
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Returns [`Error::Limit`] if the name or the rate is invalid, and [`Error::Stopped`] if a new limit is
-    /// requested from a node that has stopped.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe. If the future is dropped before it completes, no limit is created or
-    /// changed.
-    pub async fn rate_limit(&self, name: &str, per_second: f64) -> Result<RateLimit, Error> {
-        RateLimit::get_or_create(self, name, per_second).await
-    }
-
-    /// Returns the cluster's counters that expire, which suit a limit for each client. See [`ExpiringCounters`].
-    ///
-    /// # Errors
-    /// Returns [`Error::Stopped`] if the node has stopped.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn expiring_counters(&self) -> Result<ExpiringCounters, Error> {
-        ExpiringCounters::get_or_start(self).await
     }
 
     /// Sets or deletes keys, and gossips the change before it is saved. A failing disk therefore cannot hide

@@ -5,14 +5,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{CrashEvidence, NodeName, Request, StateSize};
+use tidings_core::{CrashEvidence, NodeName, Request, Revision, StateSize, Time};
+use tokio::sync::oneshot;
 
-use super::{Node, WRITE_RETRY_TIMEOUT};
-use crate::diagnostics::gossip_exchange_log::Exchange;
+use crate::diagnostics::gossip_exchange_log::{Exchange, ExchangeLog};
 use crate::diagnostics::status::{Contact, Counters, SeedContact, Status};
-use crate::driver::Command;
+use crate::driver::{Command, Driver};
 use crate::error::Error;
-use crate::topics::cluster_queries::{self, ClusterViews, Trace};
+use crate::node::Node;
+use crate::topics::cluster_queries::{self, ClusterViews, QueryReplyReceiver, Trace};
+
+/// The receiving half of the channel that returns the result of a write to its caller.
+type WriteReplyReceiver = oneshot::Receiver<Result<Revision, Error>>;
 
 /// # Diagnostics
 ///
@@ -67,7 +71,10 @@ impl Node {
     /// This method is cancel safe. If the future is dropped before it completes, the warnings are unchanged.
     pub async fn set_warnings(&self, subject: impl Into<String>, warnings: Vec<String>) -> Result<(), Error> {
         let subject = subject.into();
-        self.send_command(Command::SetWarnings(subject, warnings)).await
+        self.send_command(Command::Run(Box::new(|driver, _| {
+            driver.stats.custom_warnings.insert(subject, warnings);
+        })))
+        .await
     }
 
     /// Returns the counters of sent traffic and dropped messages. This is cheaper than
@@ -121,7 +128,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe. A cancelled call may still start the recording.
     pub async fn exchanges(&self) -> Result<Vec<Exchange>, Error> {
-        self.call_driver(Command::ListExchanges).await
+        self.run_in_driver(|driver, _| driver.recent_exchanges()).await
     }
 
     /// Returns the node from which this node learned that `name`, previously unreachable, was reachable
@@ -166,9 +173,7 @@ impl Node {
     /// If the future is dropped, the query may still be sent, and its answers are discarded. It is safe to
     /// ask again.
     pub async fn query_views(&self, timeout: Duration) -> Result<ClusterViews, Error> {
-        let replies = self
-            .retry_write_while_throttled(WRITE_RETRY_TIMEOUT, |reply| Command::QueryViews(timeout, reply))
-            .await?;
+        let replies = self.write_in_driver(move |driver, now| driver.start_views_query(now, timeout)).await?;
         let views = replies.collect_membership_views().await;
         let responders = views.iter().map(|view| view.node.clone()).collect();
         let (silent, older) = self
@@ -209,9 +214,8 @@ impl Node {
     /// This method is not cancel safe. If the future is dropped, the write may still take effect, and its
     /// trace is lost.
     pub async fn trace(&self, request: Request, timeout: Duration) -> Result<Trace, Error> {
-        let build_command = |reply| Command::Trace(request.clone(), timeout, reply);
         let (replies, write_result) =
-            self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT, build_command).await?;
+            self.write_in_driver(move |driver, now| driver.start_write_trace(now, request, timeout)).await?;
         let revision = write_result.await.map_err(|_| Error::Stopped)??;
         let (arrivals, not_understood) = replies.collect_trace_arrivals().await;
         let responders =
@@ -249,4 +253,38 @@ pub async fn state_size_and_limits(node: &Node) -> Result<(StateSize, StateSize)
 /// Returns the seeds that have never answered and are no known members.
 pub async fn unheard_seeds(node: &Node) -> Result<Vec<String>, Error> {
     node.inspect_state(|view| view.unheard_seeds().names).await
+}
+
+impl Driver {
+    /// Asks every node which state it sees for each other node, and collects the replies until `timeout`.
+    pub(crate) fn start_views_query(
+        &mut self,
+        now: Time,
+        timeout: Duration,
+    ) -> Result<QueryReplyReceiver, Error> {
+        self.replies.queries.start_membership_views_query(&mut self.core, now, timeout)
+    }
+
+    /// Performs the write in `request`, and starts a query that asks all nodes how the write reached them.
+    fn start_write_trace(
+        &mut self,
+        now: Time,
+        mut request: Request,
+        timeout: Duration,
+    ) -> Result<(QueryReplyReceiver, WriteReplyReceiver), Error> {
+        self.mask_registration(&request.key, request.value.as_mut());
+        let (query_replies, version) =
+            self.replies.queries.start_write_trace(&mut self.core, now, request, timeout)?;
+        let (reply, write_receiver) = oneshot::channel();
+        self.replies.writes.push((version, reply));
+        Ok((query_replies, write_receiver))
+    }
+
+    /// Returns the recent gossip exchanges. The call also turns on the exchange log, which stays on for a
+    /// while.
+    fn recent_exchanges(&mut self) -> Vec<Exchange> {
+        self.exchange_log
+            .get_or_insert_with(|| Box::new(ExchangeLog::new()))
+            .read_exchanges_and_keep_recording()
+    }
 }

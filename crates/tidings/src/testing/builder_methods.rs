@@ -2,7 +2,7 @@
 //!
 //! They replace the network, make random choices reproducible, and simulate packet loss.
 
-use super::Builder;
+use crate::builder::Builder;
 use crate::transport::memory_network::Network;
 
 /// # Testing

@@ -17,10 +17,10 @@ use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
 
 #[derive(Debug, Default)]
-pub(super) struct SharedKeysIo {
+pub(crate) struct SharedKeysIo {
     /// `None` without a data directory. Only blocking threads lock it.
     store: Option<Arc<Mutex<SharedStore>>>,
-    pub(super) save_task: Option<JoinHandle<io::Result<()>>>,
+    pub(crate) save_task: Option<JoinHandle<io::Result<()>>>,
     has_last_save_failed: bool,
     /// The intact records of a damaged map, until a peer has supplied the rest.
     damaged_map_remains: Vec<SharedRecord>,
@@ -33,7 +33,7 @@ pub(super) struct SharedKeysIo {
 
 impl SharedKeysIo {
     /// Loads the saved keys, and returns the signals that wake those who wait for them.
-    pub(super) fn enable(
+    pub(crate) fn enable(
         &mut self,
         core: &mut Gossiper,
         now: Time,
@@ -63,13 +63,13 @@ impl SharedKeysIo {
     }
 
     /// Adds what is left of a damaged map once the node is ready, because its peers' copies may be older.
-    pub(super) fn merge_remains_if_ready(&mut self, core: &mut Gossiper, clock: &mut Clock) {
+    pub(crate) fn merge_remains_if_ready(&mut self, core: &mut Gossiper, clock: &mut Clock) {
         if !self.damaged_map_remains.is_empty() && core.check_shared_ready().is_ok() {
             core.merge_saved_shared(clock.now(), &std::mem::take(&mut self.damaged_map_remains));
         }
     }
 
-    pub(super) fn flush(&mut self, core: &mut Gossiper) {
+    pub(crate) fn flush(&mut self, core: &mut Gossiper) {
         let updates = core.poll_shared_updates();
         self.snapshots.send_if_modified(|snapshot| snapshot.update(core, &updates));
         if !updates.is_empty() {
@@ -91,7 +91,7 @@ impl SharedKeysIo {
     }
 
     /// Returns a blocking function that saves the map again if its files have been deleted.
-    pub(super) fn file_restorer(&self) -> impl FnOnce() -> io::Result<()> + use<> {
+    pub(crate) fn file_restorer(&self) -> impl FnOnce() -> io::Result<()> + use<> {
         let store = self.store.clone();
         // A running save restores the files itself, and may hang.
         move || {
@@ -100,7 +100,7 @@ impl SharedKeysIo {
         }
     }
 
-    pub(super) fn on_saved(&mut self, core: &mut Gossiper, now: Time, result: io::Result<()>) {
+    pub(crate) fn on_saved(&mut self, core: &mut Gossiper, now: Time, result: io::Result<()>) {
         core.handle_shared_saved(now, result.is_ok());
         let had_failed = std::mem::replace(&mut self.has_last_save_failed, result.is_err());
         match result {

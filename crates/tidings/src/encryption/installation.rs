@@ -20,9 +20,9 @@ use std::{fmt, iter};
 
 use tidings_core::{Key, NodeName, SavedState};
 
-use super::file_system::add_file_name_context;
-use super::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STATE_SLOT_FILES};
-use super::{file_formats, fsync, is_shared_map_dir, permissions};
+use crate::disk::file_system::add_file_name_context;
+use crate::disk::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STATE_SLOT_FILES};
+use crate::disk::{file_formats, fsync, is_shared_map_dir, permissions};
 use crate::encryption::mode::Encryption;
 use crate::error::Error;
 

@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use tidings_core::{Heartbeat, MemberState, SharedError, Time};
 use tidings_services::NodeDescription;
 
-use super::Driver;
-use super::keyring_manager::publish_own_description;
 use crate::diagnostics::status_builder::DriverStateView;
+use crate::driver::Driver;
+use crate::driver::own_description::publish_own_description;
 use crate::membership::join_status::UnheardSeeds;
 
 /// The round in which a node that has not joined first publishes its silent seeds. Those that run have answered by then.
@@ -22,7 +22,7 @@ const SEPARATOR: &str = ", ";
 
 /// The state of a node that has yet to conclude whether its cluster is new.
 #[derive(Debug, Default)]
-pub(super) struct SeedCheck {
+pub(crate) struct SeedCheck {
     /// The round of the last review, and whether only the seeds then kept the node from being ready.
     reviewed_in: Option<(Heartbeat, bool)>,
     /// The number of members, and the silent addresses, at the last retry.
@@ -30,18 +30,18 @@ pub(super) struct SeedCheck {
 }
 
 impl Driver {
-    pub(super) fn begin_seed_check(&mut self) {
+    pub(crate) fn begin_seed_check(&mut self) {
         self.seed_check = Some(SeedCheck::default());
         self.core.set_silent_seeds(self.clock.now(), Some(Vec::new()));
     }
 
-    pub(super) fn end_seed_check(&mut self) {
+    pub(crate) fn end_seed_check(&mut self) {
         self.seed_check = None;
         self.core.set_silent_seeds(self.clock.now(), None);
         self.publish_unheard_seeds(&[]);
     }
 
-    pub(super) fn review_seeds_if_due(&mut self) {
+    pub(crate) fn review_seeds_if_due(&mut self) {
         let Some(check) = &mut self.seed_check else { return };
         let Err(obstacle) = self.core.check_shared_ready() else { return self.end_seed_check() };
         let awaits_only_seeds = matches!(obstacle, SharedError::SilentSeeds { .. });

@@ -4,10 +4,16 @@
 
 use tokio::sync::oneshot;
 
-use super::{Node, PauseGuard};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::node::Node;
 use crate::testing::fault_injection::{FaultInjector, NetworkFaults};
+
+/// A guard that keeps a node paused until it is dropped. Returned by [`Node::pause`].
+#[derive(Debug)]
+pub struct PauseGuard {
+    _resume_on_drop: oneshot::Sender<()>,
+}
 
 /// # Testing hooks
 ///
@@ -24,7 +30,7 @@ impl Node {
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn inject_faults(&self, faults: &NetworkFaults) -> Result<(), Error> {
         let injector = Box::new(FaultInjector::new(faults, self.address().port().into())?);
-        self.call_driver(|reply| Command::InjectFaults(injector, reply)).await
+        self.run_in_driver(|driver, _| driver.fault_injector = Some(injector)).await
     }
 
     /// Pauses this node until the returned guard is dropped.

@@ -12,7 +12,7 @@ use tidings_core::{
 use tidings_services::Registration;
 use tokio::time::Instant;
 
-use super::{Command, Driver};
+use crate::driver::{Command, Driver};
 use crate::error::Error;
 use crate::services::maintenance_mask::{MaintenanceMask, NODE_MAINTENANCE_KEY, current_reason};
 
@@ -24,28 +24,30 @@ const WARNING_SUBJECT: &str = "tidings/maintenance";
 
 impl Driver {
     /// Applies the node's maintenance mode to the registrations that `command` writes.
-    pub(super) fn mask_registrations(&self, mut command: Command) -> Command {
-        let mask = |key: &Key, value: Option<&mut Value>| {
-            if let Some(value) = value.filter(|_| key.as_str().starts_with(Registration::PREFIX)) {
-                *value = MaintenanceMask::current(&self.core).apply(key, value);
-            }
-        };
+    pub(crate) fn mask_registrations(&self, mut command: Command) -> Command {
         if let Command::Set(pairs, ..) | Command::ReplacePrefix(_, pairs, _) = &mut command {
             for (key, value) in pairs {
-                mask(key, Some(value));
+                self.mask_registration(key, Some(value));
             }
         } else if let Command::Announce(pairs, _) = &mut command {
             for (key, value) in pairs {
-                mask(key, value.as_mut());
+                self.mask_registration(key, value.as_mut());
             }
-        } else if let Command::ChangeKey(request, _) | Command::Trace(request, ..) = &mut command {
-            mask(&request.key, request.value.as_mut());
+        } else if let Command::ChangeKey(request, _) = &mut command {
+            self.mask_registration(&request.key, request.value.as_mut());
         }
         command
     }
 
+    /// Applies the node's maintenance mode to `value`, if `key` is that of a registration.
+    pub(crate) fn mask_registration(&self, key: &Key, value: Option<&mut Value>) {
+        if let Some(value) = value.filter(|_| key.as_str().starts_with(Registration::PREFIX)) {
+            *value = MaintenanceMask::current(&self.core).apply(key, value);
+        }
+    }
+
     /// Returns whether `event` may have left a local registration at odds with the maintenance mode.
-    pub(super) fn needs_maintenance_sync(&self, event: &Event) -> bool {
+    pub(crate) fn needs_maintenance_sync(&self, event: &Event) -> bool {
         let (EventKind::Set { key, .. } | EventKind::Deleted { key, .. }) = &event.kind else { return false };
         if event.node != *self.core.name() || !key.as_str().starts_with(Registration::PREFIX) {
             return false;
@@ -57,7 +59,7 @@ impl Driver {
 
     /// Corrects the registrations if that is due. After a failure, the status has a warning until a later
     /// attempt succeeds.
-    pub(super) fn sync_maintenance_if_due(&mut self) {
+    pub(crate) fn sync_maintenance_if_due(&mut self) {
         if self.maintenance_sync_at.take_if(|due_at| *due_at <= Instant::now()).is_none() {
             return;
         }

@@ -1,12 +1,14 @@
 //! Replies to the callers of `Node::joined` once the node has joined its cluster.
 
-use super::{Driver, respond};
+use tokio::sync::oneshot;
+
 use crate::diagnostics::status_builder::DriverStateView;
+use crate::driver::{Driver, respond};
 
 impl Driver {
     /// Replies to the waiting callers if the node has joined. Call it after the events have been emitted, so
     /// that the callers find the cluster's state in the snapshot.
-    pub(super) fn notify_join_waiters(&mut self) {
+    pub(crate) fn notify_join_waiters(&mut self) {
         if self.replies.join_waiters.is_empty() {
             return;
         }
@@ -16,5 +18,11 @@ impl Driver {
                 respond(reply, ());
             }
         }
+    }
+
+    pub(super) fn add_join_waiter(&mut self, reply: oneshot::Sender<()>) {
+        // Callers that retry with a timeout must not accumulate.
+        self.replies.join_waiters.retain(|waiter| !waiter.is_closed());
+        self.replies.join_waiters.push(reply);
     }
 }

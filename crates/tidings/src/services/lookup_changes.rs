@@ -6,11 +6,14 @@ use std::sync::Arc;
 use tidings_core::{Event, EventKind, Key, NodeName};
 use tidings_services::Registration;
 
-use super::Driver;
+use crate::driver::Driver;
+use crate::error::Error;
+use crate::node::Node;
+use crate::readers::state_watch::{Watch, WatchSource};
 
 impl Driver {
     /// Reports the changes that the core has no event for.
-    pub(super) fn emit_lookup_changes(&mut self) {
+    pub(crate) fn emit_lookup_changes(&mut self) {
         while let Some((node, key)) = self.core.poll_lookup_change() {
             if let Some(event) = self.current_lookup_event(&node, &key) {
                 self.notify_lookup_readers(&event);
@@ -18,7 +21,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn notify_lookup_readers(&mut self, event: &Event) {
+    pub(crate) fn notify_lookup_readers(&mut self, event: &Event) {
         self.stats.shared_directory.record(event);
         if self.stats.lookup_watch_queues.is_empty() {
             return;
@@ -47,4 +50,10 @@ impl Driver {
         };
         Some(Event { at: self.clock.now().wall, node: node.clone(), generation, kind })
     }
+}
+
+/// Returns a [watch](Node::watch) of the keys under `service/` as lookups see them, for the agent's Consul
+/// catalog. It may repeat a value, and its [position](Watch::position) has no meaning.
+pub async fn watch_registrations(node: &Node) -> Result<Watch, Error> {
+    Watch::new(node.commands().downgrade(), Registration::PREFIX.to_owned(), WatchSource::Lookups).await
 }

@@ -9,23 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use tidings_core::{Gossiper, Member, MemberState, Moment, NodeName, Time};
+use tidings_core::{Gossiper, Member, MemberState, Moment, NodeName};
 use tidings_services::NodeDescription;
 use tokio::task::JoinHandle;
 
-use super::Driver;
-use super::missing_members::adopt_missing_members;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
-use crate::disk::installation::Installation;
+use crate::driver::Driver;
+use crate::driver::own_description::publish_own_description;
+use crate::encryption::installation::Installation;
 use crate::encryption::key_file::KeyChange;
 use crate::encryption::{Encryptor, KeyFileReload, ReloadedKeys};
 use crate::error::{Error, format_node_names};
+use crate::membership::missing_members::adopt_missing_members;
 use crate::runtime::clock::Clock;
 use crate::transport::peer_streams::PeerStreams;
+use crate::transport::recent_message_drops::DROP_WARNING_WINDOW;
 
 impl Driver {
     /// Returns a [`KeyringManager`] that borrows the driver fields that key management needs.
-    pub(super) fn keyring_manager(&mut self) -> KeyringManager<'_> {
+    pub(crate) fn keyring_manager(&mut self) -> KeyringManager<'_> {
         KeyringManager {
             core: &mut self.core,
             clock: &mut self.clock,
@@ -39,19 +41,30 @@ impl Driver {
         }
     }
 
-    /// Publishes this node's description again if the core has refused its latest change.
-    pub(super) fn republish_refused_description(&mut self) {
-        let description = self.own_description.to_value();
-        if self.core.accepted_description().as_ref() != Some(&description) {
-            // The first refusal has been logged.
-            let _ = self.core.describe(self.clock.now(), description);
-        }
+    /// Sets the encryptor for all traffic (`None` for no encryption), and the description that this node
+    /// publishes about itself.
+    pub(crate) fn with_encryption(
+        mut self,
+        encryption: Option<Encryptor>,
+        accepts_plaintext: bool,
+        description: NodeDescription,
+    ) -> Self {
+        self.encryptor = encryption;
+        self.own_description = description;
+        self.keyring_manager().set_accept_plaintext(accepts_plaintext);
+        self.keyring_manager().apply_current_encryption_keys();
+        self
+    }
+
+    pub(crate) fn with_installation(mut self, installation: Option<Arc<Installation>>) -> Self {
+        self.installation = installation;
+        self
     }
 }
 
 /// Returns the current time for encrypting or decrypting a datagram. If the clock has jumped, the machine may
 /// have been cloned or restored from a snapshot, so the encryption session is renewed first.
-pub(super) fn read_clock_and_renew_session_if_jumped(
+pub(crate) fn read_clock_and_renew_session_if_jumped(
     clock: &mut Clock,
     encryption: &mut Option<Encryptor>,
 ) -> Moment {
@@ -67,17 +80,6 @@ pub(super) fn read_clock_and_renew_session_if_jumped(
     now
 }
 
-/// Publishes this node's description (metadata such as its API address and key fingerprints) to the cluster,
-/// and logs a warning if that fails. [`Driver::republish_refused_description`] then tries again.
-pub(super) fn publish_own_description(core: &mut Gossiper, now: Time, description: &NodeDescription) {
-    if let Err(error) = core.describe(now, description.to_value()) {
-        tracing::warn!(
-            %error,
-            "cannot publish this node's description, such as its addresses and encryption keys; retrying"
-        );
-    }
-}
-
 /// Returns `HOST` if `name` has the form `HOST-SLOT`, as the names of Python processes do.
 fn python_host(name: &NodeName) -> Option<&str> {
     let (host, slot) = name.as_str().rsplit_once('-')?;
@@ -86,7 +88,7 @@ fn python_host(name: &NodeName) -> Option<&str> {
 
 /// The part of the driver that reloads, changes and saves the encryption keys. It also adopts the keyrings
 /// and address changes that other nodes publish in their metadata.
-pub(super) struct KeyringManager<'a> {
+pub(crate) struct KeyringManager<'a> {
     core: &'a mut Gossiper,
     clock: &'a mut Clock,
     encryptor: &'a mut Option<Encryptor>,
@@ -133,12 +135,12 @@ impl KeyringManager<'_> {
 
     /// Makes new streams use the current encryption keys. Also updates the key fingerprints in the status and
     /// in this node's published metadata.
-    pub(super) fn apply_current_encryption_keys(&mut self) {
+    pub(crate) fn apply_current_encryption_keys(&mut self) {
         if let Some(encryption) = &self.encryptor {
             self.streams.set_cipher_factory(encryption.cipher_factory());
             self.stats.key_fingerprints = encryption.fingerprints();
             self.stats.unknown_peer_key_fingerprint =
-                encryption.unknown_peer_key_fingerprint(self.clock.now().moment);
+                encryption.unknown_peer_key_fingerprint(self.clock.now().moment, DROP_WARNING_WINDOW);
             self.own_description.keys.clone_from(&self.stats.key_fingerprints);
             let (encrypted_keyring, changed_at_ms) = encryption.encrypted_keyring();
             self.own_description.keyring = encrypted_keyring;
@@ -220,7 +222,7 @@ impl KeyringManager<'_> {
 
     /// Applies changes in the metadata that other nodes publish about themselves: the new address of a node
     /// that moved, or a newer keyring.
-    pub(super) fn apply_peer_descriptions(&mut self) {
+    pub(crate) fn apply_peer_descriptions(&mut self) {
         while let Some((node, description)) = self.core.poll_description() {
             if node == *self.core.name() {
                 continue;
@@ -271,7 +273,7 @@ impl KeyringManager<'_> {
     }
 
     /// Starts writing a shared key file again if it has been deleted, or if the last attempt has failed.
-    pub(super) fn restore_shared_key_file(&mut self) {
+    pub(crate) fn restore_shared_key_file(&mut self) {
         let restore = self.encryptor.as_ref().and_then(Encryptor::restore_keys_job);
         let (Some(restore), None) = (restore, &self.keyring_save_task) else { return };
         if self.own_description.keys_unsaved {
@@ -281,7 +283,7 @@ impl KeyringManager<'_> {
         }
     }
 
-    pub(super) fn on_keys_saved(&mut self, result: io::Result<()>) {
+    pub(crate) fn on_keys_saved(&mut self, result: io::Result<()>) {
         if let Err(error) = &result {
             tracing::error!(
                 %error,
@@ -302,120 +304,5 @@ impl KeyringManager<'_> {
             self.own_description.keys_save_failed = has_failed;
             publish_own_description(self.core, self.clock.now(), self.own_description);
         }
-    }
-}
-
-#[cfg(all(test, feature = "encryption"))]
-mod tests {
-    use std::net::{Ipv4Addr, SocketAddr};
-
-    use tidings_core::{Config, Gossiper, Identity, MessageCodec};
-    use tidings_encryption::{DatagramCipher, Key, Keyring};
-    use tokio::net::TcpListener;
-    use tokio::sync::{broadcast, mpsc, oneshot, watch};
-
-    use super::*;
-    use crate::driver::DriverParams;
-    use crate::encryption;
-    use crate::encryption::key_file::KeySource;
-    use crate::seeds::{ContactPoints, NoLivePeersFlag};
-    use crate::transport::socket::{DatagramSocket, StreamConnector, StreamListener, Udp};
-
-    const MAX_BYTES: usize = 10_000;
-
-    async fn driver_with_keys(keys: &Keyring) -> Driver {
-        let source = KeySource::Memory(keys.to_key_file(0));
-        let mut config = Config { max_bytes: MAX_BYTES, ..Config::new("test") };
-        let encryptor =
-            encryption::load_encryptor(Some(&source), &mut config, crate::runtime::clock::wall_clock_now())
-                .await
-                .expect("a key");
-        let listen_address = (Ipv4Addr::LOCALHOST, 0);
-        let socket = Udp::bind(listen_address).await.expect("a port");
-        let listener = TcpListener::bind(listen_address).await.expect("a port");
-        let name = NodeName::new("ann").expect("a name");
-        let identity = Identity { name, address: socket.local_addr().expect("an address"), saved: None };
-        let (command_sender, commands) = mpsc::channel(1);
-        let mut clock = Clock::start();
-        let core = Gossiper::new(config, identity, 1, clock.now()).expect("it works");
-        Driver::new(DriverParams {
-            core,
-            codec: MessageCodec::new("test"),
-            sockets: (DatagramSocket::Udp(socket), StreamListener::Tcp(listener), StreamConnector::Tcp),
-            clock,
-            commands,
-            command_sender: command_sender.downgrade(),
-            events: broadcast::channel(1).0,
-            disk: None,
-            contact_points: ContactPoints {
-                are_neighbours: false,
-                resolved: None,
-                is_node_isolated: NoLivePeersFlag::default(),
-            },
-            startup_result_sender: oneshot::channel().0,
-            stop_cause: watch::Sender::new(None),
-        })
-        .with_encryption(encryptor, false, NodeDescription::default())
-    }
-
-    /// Sends `content` from `peer` to `driver`, including any handshake. Returns the reasons for which the
-    /// driver dropped datagrams.
-    fn send_and_collect_drop_reasons(
-        peer: &mut DatagramCipher,
-        driver: &mut Driver,
-        content: &[u8],
-    ) -> Vec<&'static str> {
-        let driver_address = driver.core.address();
-        let peer_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let now = read_clock_and_renew_session_if_jumped(&mut driver.clock, &mut driver.encryptor);
-        peer.send(now, driver_address, content.to_vec());
-        while let Some((_, bytes)) = peer.poll_datagram() {
-            driver.receive_datagram(&bytes, peer_address);
-            while let Some((_, bytes)) = driver.encryptor.as_mut().and_then(Encryptor::poll_datagram) {
-                peer.receive(now, driver_address, &bytes).expect("the peer accepts the driver's datagram");
-            }
-        }
-        std::mem::take(&mut driver.stats.drop_counts).into_keys().collect()
-    }
-
-    #[tokio::test]
-    async fn refused_description_is_published_once_there_is_room() {
-        let mut driver = driver_with_keys(&Keyring::new([Key::new([7; 32])]).expect("a key")).await;
-        let published = |driver: &Driver| driver.core.description_of(driver.core.name());
-        let key = tidings_core::Key::new("ballast").expect("a key");
-        let ballast = [(key.clone(), vec![0; MAX_BYTES - 100].into())];
-        driver.core.set(driver.clock.now(), ballast).expect("the value fits");
-        driver.own_description.missing = vec!["x".repeat(MAX_BYTES)];
-        publish_own_description(&mut driver.core, driver.clock.now(), &driver.own_description);
-        assert!(published(&driver) != Some(driver.own_description.to_value()));
-
-        driver.core.delete(driver.clock.now(), key).expect("the key exists");
-        driver.persistence.peer_save_deadline = tokio::time::Instant::now();
-        driver.on_timer().await;
-        assert!(published(&driver) == Some(driver.own_description.to_value()));
-    }
-
-    /// Bytes that are not a valid message, so a node that decrypts them drops them with a decoding error.
-    const INVALID_MESSAGE: &[u8] = &[0xff; 40];
-
-    #[tokio::test]
-    async fn system_suspend_renews_the_encryption_session() {
-        let keys = Keyring::new([Key::new([7; 32])]).expect("a key");
-        let mut driver = driver_with_keys(&keys).await;
-        let mut peer = DatagramCipher::new("test", &keys, [1; 32], 10);
-        let decode_errors = send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE);
-        assert!(decode_errors.len() == 1 && decode_errors != ["unauthentic"]);
-        assert_eq!(send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE), decode_errors);
-        driver.clock.simulate_suspend();
-        assert_eq!(
-            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
-            ["unauthentic"],
-            "it was sealed before"
-        );
-        assert_eq!(
-            send_and_collect_drop_reasons(&mut peer, &mut driver, INVALID_MESSAGE),
-            decode_errors,
-            "after one greeting"
-        );
     }
 }

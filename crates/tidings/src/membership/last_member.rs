@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 
 use tidings_core::{Heartbeat, Member, MemberState};
 
-use super::Driver;
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
+use crate::driver::Driver;
 
 /// The round until which a restarted node waits for seeds that were gone, in case one has returned. This is as long as
 /// the default search for a joined node (J4).
@@ -16,14 +16,14 @@ const SEED_SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
 
 impl Driver {
     /// Handles the removal of the member at `address`, or of a missing member, whose address is unknown.
-    pub(super) fn on_node_removed(&mut self, address: Option<SocketAddr>) {
+    pub(crate) fn on_node_removed(&mut self, address: Option<SocketAddr>) {
         self.stats.record_gone_seeds(address);
         if self.conclude_if_last_member() {
             self.stats.record_gone_seeds(self.persistence.saved_peers.addresses.iter().copied());
         }
     }
 
-    pub(super) fn check_for_last_member_if_due(&mut self) {
+    pub(crate) fn check_for_last_member_if_due(&mut self) {
         if !self.may_be_last_member || self.core.heartbeat() < SEED_SEARCH_ROUNDS {
             return;
         }
@@ -51,7 +51,7 @@ impl Driver {
 
 impl DriverStats {
     /// Records the seeds that have departed among `members`, and drops those that have returned.
-    pub(super) fn update_gone_seeds(&mut self, members: &[Member]) {
+    pub(crate) fn update_gone_seeds(&mut self, members: &[Member]) {
         let has_departed = |member: &&Member| member.standing == MemberState::Departed;
         let peers = members.iter().filter(|member| !member.is_self);
         self.record_gone_seeds(peers.clone().filter(has_departed).map(|member| member.address));

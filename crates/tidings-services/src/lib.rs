@@ -1,8 +1,8 @@
 //! Service discovery, key routing, load balancing and rate limiting, computed from a Tidings node's view of
-//! its cluster.
+//! its cluster. This crate is internal and has no supported interface: use the crate `tidings` instead.
 //!
 //! This crate performs no I/O: it reads no clock, opens no socket and runs no node. The caller passes in the
-//! node's state. The crate `tidings` does that for you, and re-exports these types.
+//! node's state. The crate `tidings` does that for you, and re-exports the types that programs need.
 //!
 //! - An [`Instance`] is a running copy of a service. Its node publishes it as a [`Registration`] under one of
 //!   the node's own keys, and [`collect_instances`] reads the instances of all nodes.

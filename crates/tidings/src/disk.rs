@@ -23,10 +23,7 @@
 //! The files `peers`, `members`, `departed` and `gone-seeds` hold the addresses and the names of other nodes, and
 //! are only hints for the next start. Each is written to a temporary file and then renamed over the old one.
 //!
-//! # Compatibility and design
-//! Releases up to Git commit 23e323f have no journal, and write only one slot for most writes. They can read
-//! the directory after a clean stop of this release, because the full state is written at that point.
-//!
+//! # Design
 //! An embedded database would also work, but it would add its own pages and format for a single value that is
 //! always read in full.
 
@@ -256,16 +253,6 @@ impl Disk {
         journal.append(&*self.files, &file_formats::encode_changes(&self.node_name, changes))?;
         write_position.journal = Some(journal);
         Ok(())
-    }
-
-    /// Merges the journal's changes, if any, into a new snapshot of the full state. This allows a downgrade,
-    /// because earlier releases do not read the journal. Files that were damaged while the node ran are left
-    /// untouched, so that the next start reports the damage.
-    pub(crate) fn compact_journal(&self) -> io::Result<()> {
-        if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
-            return Ok(());
-        }
-        self.save(&self.read_intact_state()?)
     }
 
     /// Returns the state in `dir` without changing or locking any file. Fails if a write may be missing.

@@ -482,24 +482,6 @@ fn journal_records_of_an_older_snapshot_are_not_replayed() {
     );
 }
 
-/// Compacting the journal matters for a downgrade, because releases without a journal read only the
-/// full-state files (slots).
-#[test]
-fn compaction_moves_journal_changes_into_the_state_files() {
-    let fake_disk = FakeDisk::default();
-    let disk = open_fake_disk(&fake_disk).0;
-    disk.save(&sample_state(5, 1, 9)).unwrap();
-    disk.save_changes(&sample_changes("other", 2, 9)).unwrap();
-    let full_state = sample_state(5, 1, 9).with_changes([sample_changes("other", 2, 9)]);
-    disk.compact_journal().unwrap();
-    for slot in STATE_SLOT_FILES {
-        let Ok(StateSlotContent::Intact(_, _, saved)) = disk.read_state_slot(slot) else {
-            panic!("{slot} is not whole")
-        };
-        assert_eq!(saved, full_state);
-    }
-}
-
 /// A nearly full disk can still fit a small state, although it cannot fit one journal block.
 #[test]
 fn saves_full_snapshots_when_the_journal_does_not_fit() {

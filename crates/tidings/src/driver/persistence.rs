@@ -166,7 +166,6 @@ impl Driver {
             self.restore_vanished_files();
             self.finish_file_restore().await;
             self.state_saver().save_peers();
-            self.state_saver().compact_journal().await;
         }
         self.finish_peers_save().await;
         let is_failing = self.core.shared_status().is_some_and(|status| status.is_disk_failing);
@@ -453,19 +452,6 @@ impl StateSaver<'_> {
                     );
                 }
             }
-        }
-    }
-
-    /// Merges the journal into the state file, so that earlier releases, which ignore the journal, read the
-    /// full state.
-    async fn compact_journal(&self) {
-        let Some(disk) = self.persistence.disk.clone() else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {
-            tracing::warn!(
-                %error,
-                "cannot merge the journal (the log of recent writes) into the state file, so a downgrade to \
-                 a release that does not read the journal would lose the latest writes"
-            );
         }
     }
 }

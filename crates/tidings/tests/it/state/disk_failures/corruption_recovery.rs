@@ -120,8 +120,7 @@ async fn a_damaged_last_journal_record_is_reported() {
     }
 }
 
-/// A stopping node merges the journal into its state files. That merge must not hide that the journal lost
-/// writes.
+/// An orderly stop must not hide that the journal lost writes.
 #[tokio::test]
 async fn runtime_journal_damage_is_reported_after_restart() {
     let dir = TempDir::new().unwrap();

@@ -1,8 +1,7 @@
-//! Code that the daemon and the command-line client of Tidings share: the JSON bodies of the HTTP API,
-//! addresses, tokens, errors and text formatting.
+//! An internal crate of the program `tidings`, with the code that its daemon and its command-line client share:
+//! the JSON bodies of the HTTP API, addresses, tokens, errors and text formatting.
 //!
-//! This crate is internal to the program `tidings`, so its interface may change in any release. To embed a
-//! node, use the crate `tidings`.
+//! Its interface may change in any release. To embed a node, use the crate `tidings`.
 
 #![allow(missing_docs, reason = "doc comments on fields become part of `/openapi.json`")]
 

@@ -141,10 +141,7 @@ pub fn parse_loss_rate(text: &str) -> Result<f64, String> {
 
 /// Quotes `word` if necessary, so that a suggested command can be pasted into a shell.
 pub fn shell_quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_alphanumeric() || "-_./:@".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    shlex::Quoter::new().allow_nul(true).quote(word).expect("only a null byte can be refused").into_owned()
 }
 
 #[cfg(test)]

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use serde_json::Value;
 
 /// The suffixes of sizes with their values in bytes, largest first.
 const SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-
-/// The decimal units, which are accepted but never printed.
-const DECIMAL_SIZE_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
 
 /// A size without a unit that is below this number was probably not meant in bytes.
 const MIN_PLAUSIBLE_BYTES: usize = 512;
@@ -39,31 +37,27 @@ pub(super) fn format_duration(duration: Duration) -> String {
 /// Parses a size such as `1200`, `64KiB` or `8 MB` into bytes. The number must be an integer, and the unit may
 /// be in any letter case.
 pub(super) fn parse_size(value: &Value) -> Option<usize> {
-    if let Some(bytes) = value.as_u64() {
-        return bytes.try_into().ok();
-    }
-    let (number, unit) = split_size(value.as_str()?);
-    let unit = if unit.is_empty() { "B" } else { unit };
-    let (_, unit_bytes) =
-        SIZE_UNITS.iter().chain(&DECIMAL_SIZE_UNITS).find(|(suffix, _)| suffix.eq_ignore_ascii_case(unit))?;
-    number.parse::<usize>().ok()?.checked_mul(*unit_bytes)
-}
-
-/// Splits a size into its leading digits and the rest.
-fn split_size(text: &str) -> (&str, &str) {
-    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    (number, unit.trim_start())
+    let bytes = match value.as_str() {
+        Some(text) if describe_ambiguous_size(text).is_some() => return None,
+        Some(text) => text.parse::<ByteSize>().ok()?.as_u64(),
+        None => value.as_u64()?,
+    };
+    bytes.try_into().ok()
 }
 
 /// Explains why a setting refused the size `text`.
 pub(super) fn describe_invalid_size(text: &str) -> Option<String> {
-    if let Some(bytes) = parse_size(&text.into()) {
-        return Some(format!("{bytes} bytes is out of range"));
-    }
-    let unit = split_size(text).1.to_ascii_uppercase();
-    match unit.as_str() {
-        "K" | "M" | "G" => Some(format!("the unit is ambiguous: write {unit}B or {unit}iB")),
-        _ => unit.starts_with('.').then(|| "a size must be a whole number, so use a smaller unit".to_owned()),
+    let bytes = text.parse::<ByteSize>().ok()?.as_u64();
+    Some(describe_ambiguous_size(text).unwrap_or_else(|| format!("{bytes} bytes is out of range")))
+}
+
+/// Describes a size that can be read in two ways: `8M` is binary in many other programs, and the dot in `1.200`
+/// separates thousands in many countries.
+fn describe_ambiguous_size(text: &str) -> Option<String> {
+    match text.chars().last()?.to_ascii_uppercase() {
+        _ if text.contains('.') => Some("a size must be a whole number, so use a smaller unit".to_owned()),
+        unit @ ('K' | 'M' | 'G') => Some(format!("the unit is ambiguous: write {unit}B or {unit}iB")),
+        _ => None,
     }
 }
 
@@ -94,10 +88,14 @@ mod tests {
             ["1200B", "64 KiB", "8MiB", "4GiB"].map(parse),
             [1_200, 65_536, 8 << 20, 4 << 30].map(Some)
         );
-        for invalid in ["", "B", "1.5MiB", "8M", " MiB", "+8B", "-8B", "99999999999999999999B"] {
+        assert_eq!(
+            ["1200", "64kB", "64KB", "8 mb", "8mib", "2GB"].map(parse),
+            [1_200, 64_000, 64_000, 8_000_000, 8 << 20, 2_000_000_000].map(Some)
+        );
+        for invalid in ["", "B", "1.5MiB", "1.200", "8M", "64k", " MiB", "+8B", "-8B"] {
             assert_eq!(parse(invalid), None, "{invalid:?}");
         }
-        assert_eq!(parse("18014398509481984KiB"), None, "more than can be counted");
+        assert_eq!(parse("18014398509481984KiB"), Some(usize::MAX), "beyond the range of any setting");
     }
 
     #[test]

@@ -1,26 +1,15 @@
-//! Fuzzes the code with which health checks read a server's response and certificate.
+//! Fuzzes the code with which health checks read a server's response.
 //!
 //! That code is private to `tidings-daemon`, so its source is compiled in here.
 
-#[path = "../../crates/tidings-daemon/src/services/health_check/tls/der.rs"]
-mod der;
 #[path = "../../crates/tidings-daemon/src/services/health_check/http/exchange.rs"]
 mod exchange;
 #[path = "../../crates/tidings-daemon/src/services/health_check/http/http1.rs"]
 mod http1;
 
-use std::hint::black_box;
-
 use hyper::body::Bytes;
 use hyper::http::{Request, StatusCode};
 use tokio::io::AsyncWriteExt as _;
-
-/// Treats `bytes` as a certificate, and returns whether it has the fields of one.
-pub fn fuzz_der(bytes: &[u8]) -> bool {
-    let Some(fields) = der::CertificateFields::parse(bytes) else { return false };
-    black_box((fields.rsa_key_bits(), fields.is_authority(), fields.is_valid_at(b"20270101000000Z")));
-    true
-}
 
 /// Treats `bytes` as an HTTP/1 response, and returns whether it has a status.
 ///

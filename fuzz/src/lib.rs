@@ -31,7 +31,7 @@ pub use counter_pages::fuzz_counters;
 pub use datagram::fuzz_datagram;
 pub use encrypted_datagram::fuzz_sealed;
 pub use encrypted_stream::fuzz_sealed_stream;
-pub use health_checks::{fuzz_der, fuzz_http};
+pub use health_checks::fuzz_http;
 pub use input_mutator::{InputShape, mutate};
 pub use key_files::fuzz_keys;
 pub use seed_corpus::generate_seeds;
@@ -51,7 +51,7 @@ pub struct FuzzTarget {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [FuzzTarget; 12] = [
+pub const TARGETS: [FuzzTarget; 11] = [
     FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
     FuzzTarget { name: "stream", shape: InputShape::FramedMessages, run: fuzz_stream },
     FuzzTarget { name: "state", shape: InputShape::Unstructured, run: fuzz_state },
@@ -62,7 +62,6 @@ pub const TARGETS: [FuzzTarget; 12] = [
     FuzzTarget { name: "definitions", shape: InputShape::Unstructured, run: fuzz_definitions },
     FuzzTarget { name: "filter", shape: InputShape::Unstructured, run: fuzz_filter },
     FuzzTarget { name: "http", shape: InputShape::Unstructured, run: fuzz_http },
-    FuzzTarget { name: "der", shape: InputShape::Unstructured, run: fuzz_der },
     FuzzTarget { name: "counters", shape: InputShape::Unstructured, run: fuzz_counters },
 ];
 

@@ -6,12 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::{CertificateError, InconsistentKeys, RootCertStore, ServerConfig};
+use rustls::{InconsistentKeys, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use x509_parser::parse_x509_certificate;
 
 use crate::error::{CliError, ExitKind};
 use crate::user_input::read_pem_file;
@@ -114,20 +113,11 @@ const ENCRYPTED_KEY_MARKER: &[u8] = b"ENCRYPTED";
 
 /// Returns when `certificate` expires, or `None` if it never expires or cannot be parsed.
 fn certificate_expiry(certificate: &CertificateDer<'static>) -> Option<SystemTime> {
-    let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).ok()?;
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider()).build().ok()?;
-    // rustls exposes the expiry only in the error for an expired certificate, so verify it as of the year
-    // 9999.
-    let far_future = UnixTime::since_unix_epoch(Duration::from_secs(253_402_214_400));
-    let server_name = ServerName::try_from("localhost").ok()?;
-    match verifier.verify_server_cert(certificate, &[], &server_name, &[], far_future) {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(to_system_time(not_after))
-        }
-        _ => None,
-    }
+    /// The date that RFC 5280 reserves for "never", 9999-12-31, in seconds since the Unix epoch.
+    const NEVER: u64 = 253_402_214_400;
+    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
+    let seconds = u64::try_from(certificate.validity.not_after.timestamp()).ok()?;
+    (seconds < NEVER).then(|| UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
 /// Converts a rustls timestamp to a `SystemTime`.

@@ -1,7 +1,6 @@
 //! TLS for health checks: the options of a check, the rustls configuration and the handshake.
 
 mod chain;
-mod der;
 mod errors;
 mod p521;
 mod trust_store;

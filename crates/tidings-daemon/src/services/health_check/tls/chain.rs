@@ -11,8 +11,8 @@ use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, UnixTime,
 };
-
-use super::der::CertificateFields;
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
+use x509_parser::parse_x509_certificate;
 
 pub(super) fn verify_chain(
     end_entity: &CertificateDer<'_>,
@@ -26,13 +26,10 @@ pub(super) fn verify_chain(
         verify_server_cert_signed_by_trust_anchor(&certificate, roots, intermediates, now, algorithms)
     };
     let Some(copy) = clear_ca_flag(end_entity) else { return verify(end_entity, algorithms) };
-    let signed_part = |certificate| {
-        CertificateFields::parse(certificate)
-            .map(|fields| fields.signed_part)
-            .ok_or(CertificateError::BadEncoding)
-    };
-    let original = signed_part(end_entity)?;
-    let modified = signed_part(&copy)?;
+    let (_, original) = parse_x509_certificate(end_entity).map_err(|_| CertificateError::BadEncoding)?;
+    let (_, modified) = parse_x509_certificate(&copy).map_err(|_| CertificateError::BadEncoding)?;
+    let original = original.tbs_certificate.as_ref();
+    let modified = modified.tbs_certificate.as_ref();
     let adapters: Vec<_> = algorithms
         .iter()
         .map(|&algorithm| OriginalMessageAdapter { algorithm, original, modified })
@@ -43,7 +40,11 @@ pub(super) fn verify_chain(
 
 /// Returns a copy of `certificate` with `CA:FALSE`, or `None` if it does not have `CA:TRUE`.
 fn clear_ca_flag(certificate: &[u8]) -> Option<CertificateDer<'static>> {
-    let flag = CertificateFields::parse(certificate)?.ca_flag().filter(|flag| **flag == 0xff)?;
+    const SEQUENCE_TAG: u8 = 0x30;
+    const BOOLEAN_TAG: u8 = 0x01;
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let constraints = parsed.get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS).ok()??;
+    let [SEQUENCE_TAG, _, BOOLEAN_TAG, 1, flag @ 0xff, ..] = constraints.value else { return None };
     let flag_index = std::ptr::from_ref(flag).addr() - certificate.as_ptr().addr();
     let mut copy = certificate.to_vec();
     copy[flag_index] = 0;
@@ -80,31 +81,24 @@ impl SignatureVerificationAlgorithm for OriginalMessageAdapter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::PublicKeyData as _;
-
     use super::*;
 
     #[test]
-    fn reads_a_certificate_and_survives_any_damage() {
+    fn clears_the_ca_flag_and_survives_any_damage() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut params = rcgen::CertificateParams::new(["a".to_owned()]).expect("a valid name");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         let certificate = params.self_signed(&key).expect("a certificate");
         let certificate = certificate.der();
-        let fields = CertificateFields::parse(certificate).expect("a valid certificate");
-        assert_eq!(fields.issuer, fields.subject);
-        assert_eq!(fields.public_key_info, key.subject_public_key_info());
-        assert_eq!(fields.rsa_key_bits(), None);
-        assert_eq!(fields.ca_flag(), Some(&0xff));
+        let copy = clear_ca_flag(certificate).expect("a certificate with the flag");
+        assert!(!parse_x509_certificate(&copy).expect("a valid certificate").1.is_ca());
+        assert_eq!(clear_ca_flag(&copy), None);
         for index in 0..certificate.len() {
-            assert!(CertificateFields::parse(&certificate[..index]).is_none());
+            assert_eq!(clear_ca_flag(&certificate[..index]), None);
             for byte in [0, 1, 0x7f, 0x80, 0x83, 0xff] {
                 let mut damaged = certificate.to_vec();
                 damaged[index] = byte;
-                if let Some(fields) = CertificateFields::parse(&damaged) {
-                    fields.rsa_key_bits();
-                    fields.ca_flag();
-                }
+                clear_ca_flag(&damaged);
             }
         }
     }

@@ -8,10 +8,12 @@ use std::{env, fs, io};
 use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tidings_api::certificates::{SYSTEM_CA_BUNDLE_PATHS, to_system_time};
+use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
 use tidings_api::user_input::read_pem_file;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
-use super::der::CertificateFields;
 use super::errors::UnusableRoot;
 use crate::services::health_check::{CheckError, CheckErrorKind};
 
@@ -21,7 +23,8 @@ const SYSTEM_CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+    /// Each certificate, after its encoded subject. A handshake then parses only those that it needs.
+    certificates: Vec<(Vec<u8>, CertificateDer<'static>)>,
 }
 
 impl TrustStore {
@@ -44,13 +47,29 @@ impl TrustStore {
         // The system's directory has each authority up to three times: as a file, a link and in the bundle.
         certificates.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
         certificates.dedup();
-        certificates.shrink_to_fit();
         if certificates.is_empty() {
             let detail =
                 "this system has no trusted certificate authorities: set SSL_CERT_FILE to a PEM file";
             return Err(CheckError::new(UNVERIFIABLE_REASON, detail));
         }
-        Ok(Self { certificates })
+        let with_subject = |certificate: CertificateDer<'static>| {
+            let subject = parse_x509_certificate(&certificate).ok()?.1.subject.as_raw().to_vec();
+            Some((subject, certificate))
+        };
+        Ok(Self { certificates: certificates.into_iter().filter_map(with_subject).collect() })
+    }
+
+    pub(super) fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.certificates.iter().any(|(_, trusted)| trusted == certificate)
+    }
+
+    /// Returns the certificates whose encoded subject is one of `subjects`.
+    pub(super) fn with_subjects<'a>(
+        &'a self,
+        subjects: &[&[u8]],
+    ) -> impl Iterator<Item = &'a CertificateDer<'a>> {
+        let matches = self.certificates.iter().filter(|(subject, _)| subjects.contains(&subject.as_slice()));
+        matches.map(|(_, certificate)| certificate)
     }
 
     /// Returns the trusted certificates that are named as `issuers` and may sign at `now`, and why another may not.
@@ -60,22 +79,32 @@ impl TrustStore {
         issuers: &[&[u8]],
         now: UnixTime,
     ) -> (RootCertStore, Option<UnusableRoot>) {
-        let now =
-            humantime::format_rfc3339_seconds(to_system_time(now)).to_string().replace(['-', 'T', ':'], "");
+        let now = now.as_secs().cast_signed();
         let mut roots = RootCertStore::empty();
         let mut unusable = None;
-        for certificate in &self.certificates {
-            match CertificateFields::parse(certificate).filter(|fields| issuers.contains(&fields.subject)) {
-                None => {}
-                Some(fields) if !fields.is_authority() => unusable = Some(UnusableRoot::NotAnAuthority),
-                Some(fields) if !fields.is_valid_at(now.as_bytes()) => {
-                    unusable = Some(UnusableRoot::OutOfDate);
-                }
-                Some(_) => _ = roots.add_parsable_certificates([certificate.clone()]),
+        for certificate in self.with_subjects(issuers) {
+            let Ok((_, parsed)) = parse_x509_certificate(certificate) else { continue };
+            let validity = parsed.validity.not_before.timestamp()..=parsed.validity.not_after.timestamp();
+            if !is_authority(&parsed) {
+                unusable = Some(UnusableRoot::NotAnAuthority);
+            } else if !validity.contains(&now) {
+                unusable = Some(UnusableRoot::OutOfDate);
+            } else {
+                roots.add_parsable_certificates([certificate.clone()]);
             }
         }
         (roots, unusable)
     }
+}
+
+/// Returns whether a trusted certificate may sign others. Version 1 cannot say so, and Go and OpenSSL accept
+/// such a root.
+fn is_authority(certificate: &X509Certificate<'_>) -> bool {
+    if certificate.version == X509Version::V1 {
+        return certificate.issuer.as_raw() == certificate.subject.as_raw();
+    }
+    certificate.is_ca()
+        && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
 fn system_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {

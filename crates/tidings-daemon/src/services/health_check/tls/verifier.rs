@@ -14,9 +14,12 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use webpki::RawPublicKeyEntity;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::parse_x509_certificate;
+use x509_parser::public_key::PublicKey;
 
 use super::chain::verify_chain;
-use super::der::CertificateFields;
 use super::errors::UnsupportedKey;
 use super::trust_store::TrustStore;
 
@@ -37,9 +40,10 @@ impl CertificateVerifier {
         certificate: &CertificateDer<'_>,
         verify: impl FnOnce(&SubjectPublicKeyInfoDer<'_>) -> Result<HandshakeSignatureValid, Error>,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let fields = CertificateFields::parse(certificate).ok_or(CertificateError::BadEncoding)?;
-        match unsupported_rsa_key(&fields) {
-            None => verify(&fields.public_key_info.into()),
+        let (_, certificate) =
+            parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        match unsupported_rsa_key(&certificate) {
+            None => verify(&certificate.subject_pki.raw.into()),
             // Leaving the signature unchecked gives an impostor nothing, because a certificate of its own
             // would be accepted too.
             Some(_) if self.trust_store.is_none() => Ok(HandshakeSignatureValid::assertion()),
@@ -57,10 +61,10 @@ impl ServerCertVerifier for CertificateVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(store @ TrustStore { certificates }) = self.trust_store else {
+        let Some(store) = self.trust_store else {
             return Ok(ServerCertVerified::assertion());
         };
-        if certificates.contains(end_entity) {
+        if store.contains(end_entity) {
             // A trusted certificate needs no issuer. webpki looks for one only after it has checked the
             // validity period and the key usage.
             match verify_chain(end_entity, &[], &RootCertStore::empty(), now, self.algorithms.all) {
@@ -70,7 +74,7 @@ impl ServerCertVerifier for CertificateVerifier {
         } else {
             let issuers: Vec<_> = once(end_entity)
                 .chain(intermediates)
-                .filter_map(|certificate| Some(CertificateFields::parse(certificate)?.issuer))
+                .filter_map(|certificate| Some(parse_x509_certificate(certificate).ok()?.1.issuer.as_raw()))
                 .collect();
             let (roots, unusable_root) = store.roots_for(&issuers, now);
             let unknown_issuer = unusable_root.map_or(CertificateError::UnknownIssuer.into(), Error::from);
@@ -80,7 +84,7 @@ impl ServerCertVerifier for CertificateVerifier {
                 }
                 // Unless its key is unusable, the authority merely has the same name as the real issuer.
                 Err(Error::InvalidCertificate(CertificateError::BadSignature)) => {
-                    let key = unsupported_issuer_key(&issuers, intermediates, certificates);
+                    let key = unsupported_issuer_key(&issuers, intermediates, store);
                     return Err(key.map_or(CertificateError::UnknownIssuer.into(), Error::from));
                 }
                 result => result?,
@@ -129,8 +133,10 @@ impl ServerCertVerifier for CertificateVerifier {
     }
 }
 
-fn unsupported_rsa_key(certificate: &CertificateFields<'_>) -> Option<UnsupportedKey> {
-    let bits = certificate.rsa_key_bits()?;
+fn unsupported_rsa_key(certificate: &X509Certificate<'_>) -> Option<UnsupportedKey> {
+    let Ok(PublicKey::RSA(key)) = certificate.subject_pki.parsed() else { return None };
+    // `key_size` is wrong unless the size is a multiple of eight.
+    let bits = usize::try_from(BigUint::from_bytes_be(key.modulus).bits()).ok()?;
     (!SUPPORTED_RSA_BITS.contains(&bits)).then_some(UnsupportedKey::RsaSize { bits })
 }
 
@@ -139,12 +145,12 @@ fn unsupported_rsa_key(certificate: &CertificateFields<'_>) -> Option<Unsupporte
 fn unsupported_issuer_key(
     issuers: &[&[u8]],
     intermediates: &[CertificateDer<'_>],
-    trusted: &[CertificateDer<'_>],
+    store: &TrustStore,
 ) -> Option<UnsupportedKey> {
     intermediates
         .iter()
-        .chain(trusted)
-        .filter_map(|certificate| CertificateFields::parse(certificate))
-        .filter(|candidate| issuers.contains(&candidate.subject))
-        .find_map(|issuer| unsupported_rsa_key(&issuer))
+        .chain(store.with_subjects(issuers))
+        .filter_map(|certificate| parse_x509_certificate(certificate).ok())
+        .filter(|(_, candidate)| issuers.contains(&candidate.subject.as_raw()))
+        .find_map(|(_, issuer)| unsupported_rsa_key(&issuer))
 }

@@ -1,6 +1,0 @@
-//! The libFuzzer entry point for [`tidings_fuzz::fuzz_der`].
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    tidings_fuzz::fuzz_der(bytes);
-});

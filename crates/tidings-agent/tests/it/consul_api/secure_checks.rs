@@ -209,7 +209,8 @@ fn trusted_certificate_needs_no_trusted_issuer() {
 fn authorities_are_read_from_ssl_cert_dir() {
     let authority = Identity::self_signed_ca(4000);
     let dir = tempfile::tempdir().expect("a directory");
-    fs::write(dir.path().join("any name"), authority.certificate.pem()).expect("a writable file");
+    fs::write(dir.path().join("any name"), format!("\u{feff}{}", authority.certificate.pem()))
+        .expect("a writable file");
     fs::write(dir.path().join("README"), "not a certificate").expect("a writable file");
     fs::create_dir(dir.path().join("subdirectory")).expect("a directory");
     let setup = format!("mkfifo '{0}/pipe'; export SSL_CERT_DIR='{0}/missing::{0}'", dir.path().display());

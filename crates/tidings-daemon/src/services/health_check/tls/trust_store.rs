@@ -1,11 +1,15 @@
 //! Loads the certificates that health checks trust: the system's, and those in `SSL_CERT_FILE` and
 //! `SSL_CERT_DIR`.
+//!
+//! `rustls-native-certs` reads only the system's files. An operator's files may start with a byte order mark,
+//! which would make it miss their first certificate.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::OnceLock;
 use std::{env, fs, io};
 
 use rustls::RootCertStore;
+use rustls_native_certs::{ErrorKind, load_certs_from_paths};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tidings_api::certificates::SYSTEM_CA_BUNDLE_PATHS;
@@ -20,6 +24,8 @@ use crate::services::health_check::{CheckError, CheckErrorKind};
 const UNVERIFIABLE_REASON: &str = "its certificate can't be verified";
 /// The directories that Go reads unless `SSL_CERT_DIR` is set.
 const SYSTEM_CA_DIRECTORIES: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
+
+type Certificates = Vec<CertificateDer<'static>>;
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
@@ -41,10 +47,11 @@ impl TrustStore {
     }
 
     fn load() -> Result<Self, CheckError> {
-        let mut certificates = system_certificates()?;
+        let bundle = SYSTEM_CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists());
+        let mut certificates = system_certificates(bundle, None)?;
         certificates.extend(extra_certificates()?);
         certificates.extend(directory_certificates()?);
-        // The system's directory has each authority up to three times: as a file, a link and in the bundle.
+        // The system's directory has the same authorities as its bundle.
         certificates.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
         certificates.dedup();
         if certificates.is_empty() {
@@ -107,18 +114,20 @@ fn is_authority(certificate: &X509Certificate<'_>) -> bool {
         && certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
 }
 
-fn system_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
-    for path in SYSTEM_CA_BUNDLE_PATHS {
-        let certificates = read_bundle(Path::new(path))?;
-        if !certificates.is_empty() {
-            return Ok(certificates);
+/// Reads a `bundle` or a `directory` of the system. The paths are explicit, because the library would otherwise
+/// let `SSL_CERT_FILE` replace the system's certificates.
+fn system_certificates(bundle: Option<&Path>, directory: Option<&Path>) -> Result<Certificates, CheckError> {
+    let loaded = load_certs_from_paths(bundle, directory);
+    for error in loaded.errors {
+        if let ErrorKind::Io { inner, path } = error.kind {
+            empty_unless_inconclusive(Err(read_error(&path, &inner)))?;
         }
     }
-    Ok(Vec::new())
+    Ok(loaded.certs)
 }
 
 /// Reads `SSL_CERT_FILE`. An unusable file is only logged, so that checks which don't need it still pass.
-fn extra_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
+fn extra_certificates() -> Result<Certificates, CheckError> {
     let Some(path) = env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()) else {
         return Ok(Vec::new());
     };
@@ -133,16 +142,17 @@ fn extra_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
 }
 
 /// Reads the colon-separated directories in `SSL_CERT_DIR`, or else the system's.
-fn directory_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> {
-    let configured = env::var_os("SSL_CERT_DIR").filter(|paths| !paths.is_empty());
-    let directories: Vec<_> = match &configured {
-        Some(paths) => env::split_paths(paths).filter(|path| !path.as_os_str().is_empty()).collect(),
-        None => SYSTEM_CA_DIRECTORIES.map(PathBuf::from).into(),
-    };
+fn directory_certificates() -> Result<Certificates, CheckError> {
     let mut certificates = Vec::new();
-    for path in directories {
+    let Some(paths) = env::var_os("SSL_CERT_DIR").filter(|paths| !paths.is_empty()) else {
+        for directory in SYSTEM_CA_DIRECTORIES {
+            certificates.extend(system_certificates(None, Some(Path::new(directory)))?);
+        }
+        return Ok(certificates);
+    };
+    for path in env::split_paths(&paths).filter(|path| !path.as_os_str().is_empty()) {
         let found = empty_unless_inconclusive(read_directory(&path))?;
-        if found.is_empty() && configured.is_some() {
+        if found.is_empty() {
             tracing::warn!(
                 ?path,
                 "ignoring a directory in SSL_CERT_DIR: it has no readable PEM certificates"
@@ -153,7 +163,7 @@ fn directory_certificates() -> Result<Vec<CertificateDer<'static>>, CheckError> 
     Ok(certificates)
 }
 
-fn read_directory(directory: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
+fn read_directory(directory: &Path) -> Result<Certificates, CheckError> {
     let mut certificates = Vec::new();
     for entry in fs::read_dir(directory).map_err(|error| read_error(directory, &error))? {
         let path = entry.map_err(|error| read_error(directory, &error))?.path();
@@ -167,17 +177,13 @@ fn read_directory(directory: &Path) -> Result<Vec<CertificateDer<'static>>, Chec
 
 /// Skips what the agent may not read, such as a private key. A lack of file descriptors remains an error,
 /// because an incomplete trust store would be cached.
-fn empty_unless_inconclusive<T>(result: Result<Vec<T>, CheckError>) -> Result<Vec<T>, CheckError> {
+fn empty_unless_inconclusive(result: Result<Certificates, CheckError>) -> Result<Certificates, CheckError> {
     result.or_else(|error| if error.is_inconclusive() { Err(error) } else { Ok(Vec::new()) })
 }
 
-/// Reads the certificates of a PEM file. A missing file counts as empty.
-fn read_bundle(path: &Path) -> Result<Vec<CertificateDer<'static>>, CheckError> {
-    match read_pem_file(path) {
-        Ok(pem) => Ok(CertificateDer::pem_slice_iter(&pem).flatten().collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(read_error(path, &error)),
-    }
+fn read_bundle(path: &Path) -> Result<Certificates, CheckError> {
+    let pem = read_pem_file(path).map_err(|error| read_error(path, &error))?;
+    Ok(CertificateDer::pem_slice_iter(&pem).flatten().collect())
 }
 
 fn read_error(path: &Path, error: &io::Error) -> CheckError {

@@ -107,7 +107,7 @@ struct AddressReport {
     /// `silent` (no response to the connection attempt).
     tcp: String,
     /// The size in bytes of the largest datagram that reached the seed and came back. Null if the seed did
-    /// not report it, for example because it runs an older release.
+    /// not report it.
     longest_datagram: Option<usize>,
     seen: Option<SocketAddr>,
     clock_ahead_ms: Option<i64>,
@@ -191,12 +191,8 @@ fn loopback_notice(
     diagnosis: &Diagnosis,
     status: Option<&StatusBody>,
 ) -> Option<LoopbackNotice> {
-    let gossip_settings = GossipAddressSettings::new(resolved);
     if let Some(status) = status {
-        // Agents of earlier releases send no notice.
-        let derive_notice =
-            || gossip_settings.loopback_notice(status.gossip).filter(|_| status.gossip.ip().is_loopback());
-        return status.loopback.clone().or_else(derive_notice);
+        return status.loopback.clone();
     }
     // If a remote seed has no address or route yet, the diagnosis falls back to loopback, but a real agent
     // would wait. The notice would therefore be wrong.
@@ -206,7 +202,7 @@ fn loopback_notice(
     if resolved.config.gossip_listen_address.is_none() && diagnosis.seeds.iter().any(is_remote) {
         return None;
     }
-    gossip_settings.loopback_notice_before_start(diagnosis.advertised)
+    GossipAddressSettings::new(resolved).loopback_notice_before_start(diagnosis.advertised)
 }
 
 impl DoctorReport {

@@ -19,6 +19,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -57,9 +58,8 @@ pub struct MemberBody {
     #[serde(rename = "self")]
     pub is_self: bool,
     /// Whether the node is live and responds to other nodes. If a live node has `false` here, it is suspected
-    /// of having failed. Agents of earlier releases omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answers: Option<bool>,
+    /// of having failed.
+    pub answers: bool,
     /// The time in milliseconds until the node is forgotten (dropped from the member list), unless it returns
     /// first. Absent if the node is live.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -365,14 +365,12 @@ pub struct WriteReceiptBody {
 #[schemars(rename = "StateBody")]
 pub struct NodeStateBody {
     pub name: String,
-    /// The node's membership state, as seen by this agent. Agents of earlier releases omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state: Option<MemberStateBody>,
+    /// The node's membership state, as seen by this agent.
+    pub state: MemberStateBody,
     pub generation: u64,
     pub max_version: u64,
-    /// Whether the node is live and not suspected. Agents of earlier releases omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answers: Option<bool>,
+    /// Whether the node is live and not suspected.
+    pub answers: bool,
     /// The failure detector's suspicion level for the node, with its components. Healthy peers have one too, so
     /// test `answers` instead. Null for the agent's own node and for departed nodes.
     pub suspected: Option<SuspicionBody>,
@@ -423,14 +421,11 @@ pub struct StatusBody {
     pub generation: u64,
     pub live: usize,
     /// The number of live nodes that are suspected. They are also counted in `live`.
-    #[serde(default)]
     pub silent: usize,
     pub unreachable: usize,
     pub departed: usize,
-    /// Whether the node has joined its cluster, and so knows all nodes and their keys. Agents of earlier
-    /// releases omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub joined: Option<bool>,
+    /// Whether the node has joined its cluster, and so knows all nodes and their keys.
+    pub joined: bool,
     /// Whether the node's most recent gossip exchanges found no missing updates.
     pub converged: bool,
     /// A hash of the state that this node holds for all live nodes. Two nodes with equal hashes hold the same
@@ -449,7 +444,6 @@ pub struct StatusBody {
     /// The addresses to which recent TCP connections have failed.
     pub blocked_streams: Vec<BlockedStreamBody>,
     /// The live nodes to which the crash watch has an idle TCP connection. There are normally two.
-    #[serde(default)]
     pub watched: Vec<String>,
     pub sent: TrafficBody,
     pub received: TrafficBody,
@@ -458,16 +452,11 @@ pub struct StatusBody {
     /// The node's current problems. The list equals the field `reasons`, but leaves out the entry about
     /// unreachable nodes.
     pub warnings: Vec<String>,
-    /// Whether the node is healthy, which means that its list of problems (`reasons`) is empty. Agents of
-    /// earlier releases omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ok: Option<bool>,
-    /// All current problems: the warnings, and an entry about unreachable nodes if there are any. Agents of
-    /// earlier releases send only `warnings`.
-    #[serde(default)]
+    /// Whether the node is healthy, which means that its list of problems (`reasons`) is empty.
+    pub ok: bool,
+    /// All current problems: the warnings, and an entry about unreachable nodes if there are any.
     pub reasons: Vec<String>,
     /// Whether the node encrypts all outgoing messages and rejects unencrypted ones.
-    #[serde(default)]
     pub encrypted: bool,
     /// The live nodes with which this node communicates unencrypted, even though this node has encryption
     /// keys.
@@ -477,8 +466,7 @@ pub struct StatusBody {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The node's seeds. If the node is restricted to a fixed list of gossip peers (neighbours), these are
-    /// listed instead. Agents of earlier releases omit this field.
-    #[serde(default)]
+    /// listed instead.
     pub seeds: Vec<SeedBody>,
     /// The live nodes whose recent replies did not arrive at this node, although other nodes reach them. The
     /// agent tracks these nodes only while some client requests the status at least every ten seconds.
@@ -487,16 +475,14 @@ pub struct StatusBody {
     /// The members from before the agent's restart whose state has not arrived since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// The milliseconds since the agent started. Absent in releases before 0.1.4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uptime_ms: Option<u64>,
+    /// The milliseconds since the agent started.
+    pub uptime_ms: u64,
     /// Present if the node gossips on loopback only, so that other machines cannot join it. This does not
     /// affect `ok`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loopback: Option<LoopbackNotice>,
-    /// The state of the shared keys. Absent in releases that have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shared: Option<SharedStatusBody>,
+    /// The state of the shared keys.
+    pub shared: SharedStatusBody,
     /// Whether the node is in maintenance, which takes all its service instances out of service. This does
     /// not affect `ok`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -521,7 +507,6 @@ pub struct SeedBody {
     /// The seed's host name or IP address as configured, with its port.
     pub address: String,
     /// The addresses to which the seed resolves. Empty until the name has been resolved.
-    #[serde(default)]
     pub found: Vec<SocketAddr>,
     /// The number of exchanges started with the seed since its last reply.
     pub attempts: u64,
@@ -559,7 +544,6 @@ pub struct KeyringBody {
     pub saved: bool,
     /// Whether the node tried to save its encryption keys and failed. Nodes of earlier releases do not report
     /// this.
-    #[serde(default)]
     pub save_failed: bool,
 }
 
@@ -652,8 +636,9 @@ impl KeyEntryBody {
     }
 }
 
-impl From<&NodeState> for NodeStateBody {
-    fn from(state: &NodeState) -> Self {
+impl NodeStateBody {
+    /// Builds the body for a node's `state`. `answers` is whether the node is live and not suspected.
+    pub fn new(state: &NodeState, answers: bool) -> Self {
         let NodeState { member, entries, suspected } = state;
         let name = member.name.to_string();
         let generation = member.generation.0;
@@ -670,10 +655,10 @@ impl From<&NodeState> for NodeStateBody {
         Self {
             entries: entries.collect(),
             name,
-            state: Some(member.standing.into()),
+            state: member.standing.into(),
             generation,
             max_version: member.max_version.0,
-            answers: None,
+            answers,
             suspected: suspected.as_ref().map(SuspicionBody::from),
         }
     }
@@ -688,6 +673,8 @@ impl StatusBody {
         api: &ApiAddress,
         seeds: Vec<SeedBody>,
         notes: Vec<String>,
+        uptime: Duration,
+        shared: SharedStatusBody,
     ) -> Self {
         let unreachable_names = members.iter().filter(|member| member.standing == MemberState::Unreachable);
         let unreachable_names: Vec<_> = unreachable_names.map(|member| member.name.to_string()).collect();
@@ -704,7 +691,7 @@ impl StatusBody {
             silent: status.silent,
             unreachable: status.unreachable,
             departed: status.departed,
-            joined: Some(status.joined),
+            joined: status.joined,
             converged: status.converged,
             digest: status.digest,
             rounds: status.rounds,
@@ -717,7 +704,7 @@ impl StatusBody {
             sent: status.sent.into(),
             received: status.received.into(),
             dropped: status.dropped.into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect(),
-            ok: Some(reasons.is_empty()),
+            ok: reasons.is_empty(),
             reasons,
             warnings: status.warnings,
             encrypted: status.encrypted,
@@ -726,9 +713,9 @@ impl StatusBody {
             seeds,
             unanswered: Vec::new(),
             missing: Vec::new(),
-            uptime_ms: None,
+            uptime_ms: saturating_millis(uptime),
             loopback: None,
-            shared: None,
+            shared,
             maintenance: false,
         }
     }
@@ -736,8 +723,8 @@ impl StatusBody {
 
 /// Lists the problems that make a node unhealthy: its `warnings`, and one entry if any nodes are unreachable.
 ///
-/// `unreachable_names` may be empty even if the count `unreachable` is not zero, because agents of earlier
-/// releases report only the count.
+/// `unreachable_names` may be empty even if the count `unreachable` is not zero, because the members are read
+/// after the status.
 pub fn unhealthy_reasons(
     warnings: &[String],
     unreachable: usize,
@@ -796,7 +783,7 @@ impl MemberBody {
             keys: member.keys,
             max_version: member.max_version.0,
             is_self: member.is_self,
-            answers: Some(member.standing == MemberState::Live && !unresponsive.nodes.contains(&member.name)),
+            answers: member.standing == MemberState::Live && !unresponsive.nodes.contains(&member.name),
             forgotten_in_ms: member.forgotten_in.map(saturating_millis),
             release: None,
             zone: None,
@@ -810,7 +797,7 @@ impl MemberBody {
 
     /// Returns whether the node is suspected: it still counts as live, but does not respond to other nodes.
     pub fn is_suspected(&self) -> bool {
-        self.state == MemberStateBody::Live && self.answers == Some(false)
+        self.state == MemberStateBody::Live && !self.answers
     }
 }
 

@@ -208,8 +208,7 @@ fn fetch_complete_list(
     let mut status = fetch_status_if_ready(client)?;
     join_tracker.check(&status).map_err(FetchError::incomplete)?;
     status.missing.retain(|name| source.includes_absent_member(name));
-    // Earlier releases report only their rounds, which take a second by default.
-    let uptime = status.uptime_ms.map_or(Duration::from_secs(status.rounds), Duration::from_millis);
+    let uptime = Duration::from_millis(status.uptime_ms);
     missing_members
         .check_missing(status.missing, status.generation, uptime)
         .map_err(FetchError::incomplete)?;

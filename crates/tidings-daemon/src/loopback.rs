@@ -44,7 +44,7 @@ impl GossipAddressSettings {
 
     /// Returns a message that tells the user that other machines cannot join, or `None` if the agent is not
     /// confined to loopback. `gossip_address` is the address that the running agent advertises.
-    pub fn loopback_notice(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
+    pub(crate) fn loopback_notice(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
         self.build_loopback_notice(gossip_address, "restart", external_addresses)
     }
 

@@ -11,7 +11,6 @@ use tidings::diagnostics::Diagnosis;
 use tidings_api::bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{AgentClient, ClientArgs};
-use tidings_cli::commands::status::status_problems;
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
 use tidings_daemon::config::{AgentConfig, ResolvedConfig};
 use tidings_daemon::dns::DnsSockets;
@@ -191,7 +190,7 @@ fn describe_faults(faults: &[tidings::Error], is_running: bool) -> impl Iterator
 }
 
 fn running_agent_problems(status: &StatusBody) -> impl Iterator<Item = String> {
-    status_problems(status).into_iter().map(|reason| format!("the running agent reports: {reason}"))
+    status.reasons.iter().map(|reason| format!("the running agent reports: {reason}"))
 }
 
 fn other_node_problem(config: &AgentConfig, status: &StatusBody) -> String {

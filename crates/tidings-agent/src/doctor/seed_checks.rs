@@ -154,12 +154,6 @@ impl ProbedSeedAddress<'_> {
         let Self { probe_result: probe, display_name, diagnosis, .. } = self;
         let tcp = if probe.stream == StreamDiagnosis::Answered { " and TCP" } else { "" };
         let mut text = format!("the seed {display_name} is reachable over UDP{tcp}");
-        if probe.longest.is_none() {
-            text.push_str(
-                "; the seed runs an older release, so the datagram size, the clock difference and NAT could \
-                 not be checked",
-            );
-        }
         if probe.longest.is_some_and(|largest_size| largest_size >= diagnosis.datagram) {
             text.push_str(&format!(
                 "; datagrams of the maximum size ({} bytes) get through in both directions",

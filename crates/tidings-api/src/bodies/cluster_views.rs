@@ -32,10 +32,8 @@ pub struct NodeViewBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agrees: Option<bool>,
     /// For each node whose updates this node lacks: the number of versions by which this node is behind.
-    #[serde(default)]
     pub behind: BTreeMap<String, u64>,
     /// The members that this node does not consider live, each with the membership state that this node has
     /// for it.
-    #[serde(default)]
     pub not_live: BTreeMap<String, MemberStateBody>,
 }

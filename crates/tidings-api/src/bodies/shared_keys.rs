@@ -76,7 +76,7 @@ pub struct ImportedKeyBody {
 }
 
 /// The result of an import.
-#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SharedImportResultBody {
     /// The number of keys that were set.
     pub imported: usize,
@@ -108,7 +108,7 @@ pub struct SharedWriteBody {
 }
 
 /// The state of the shared keys at one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SharedStatusBody {
     /// Whether this node has the cluster's shared keys.
     pub ready: bool,

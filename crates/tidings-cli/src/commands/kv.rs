@@ -247,7 +247,7 @@ fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> 
     // The last column has no title, and notes when the owner is not live.
     columns.push(Column::LeftAligned(""));
     let entries = nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| (node.state, entry)));
-    let to_row = |(state, entry): (Option<MemberStateBody>, &KeyEntryBody)| {
+    let to_row = |(state, entry): (MemberStateBody, &KeyEntryBody)| {
         let mut row = vec![
             entry.owner.clone(),
             escape_for_terminal(&entry.key),
@@ -257,8 +257,8 @@ fn format_state_table(nodes: &[NodeStateBody], local_name: &str, wide: bool) -> 
         if wide {
             row.extend([entry.version.to_string(), entry.generation.to_string()]);
         }
-        let non_live_state = state.filter(|state| *state != MemberStateBody::Live);
-        row.push(non_live_state.map_or_else(String::new, |state| format!("(owner {})", state.as_str())));
+        let is_live = state == MemberStateBody::Live;
+        row.push(if is_live { String::new() } else { format!("(owner {})", state.as_str()) });
         row
     };
     let rows = entries.clone().map(to_row);
@@ -339,10 +339,10 @@ mod tests {
         ];
         let nodes = [NodeStateBody {
             name: "api-1".to_owned(),
-            state: Some(MemberStateBody::Live),
+            state: MemberStateBody::Live,
             generation: 1,
             max_version: 7,
-            answers: None,
+            answers: true,
             suspected: None,
             entries,
         }];
@@ -353,8 +353,7 @@ mod tests {
             api-1  c    (2 bytes)                                          on restart
             3 keys from 1 node, as seen by api-2"#]]
         .assert_eq(&format_state_table(&nodes, "api-2", false));
-        let unreachable_nodes =
-            [NodeStateBody { state: Some(MemberStateBody::Unreachable), ..nodes[0].clone() }];
+        let unreachable_nodes = [NodeStateBody { state: MemberStateBody::Unreachable, ..nodes[0].clone() }];
         expect![[r#"
             OWNER  KEY  VALUE                                              EXPIRES     VERSION  GENERATION
             api-1  a    two\nlines                                         -                 7           1  (owner unreachable)

@@ -241,7 +241,7 @@ mod tests {
             keys: 3,
             max_version: 12,
             is_self,
-            answers: Some(state == MemberStateBody::Live && phi < 7.0),
+            answers: state == MemberStateBody::Live && phi < 7.0,
             forgotten_in_ms: (state != MemberStateBody::Live).then_some(86_300_000),
             release: Some("0.1.0".to_owned()),
             zone: is_self.then(|| "eu-1".to_owned()),

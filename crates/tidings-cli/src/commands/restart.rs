@@ -7,7 +7,7 @@ use tidings_api::bodies::StatusBody;
 use tidings_api::bodies::agent_control::RestartBody;
 use tidings_api::error::{CliError, ExitKind};
 
-use crate::client::{AgentClient, ClientArgs, RequestError};
+use crate::client::{AgentClient, ClientArgs};
 use crate::commands::new_client;
 use crate::commands::reload::RESPONSE_TIMEOUT;
 use crate::output;
@@ -18,14 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Runs `tidings restart`.
 pub fn run(client_args: &ClientArgs) -> Result<(), CliError> {
     let client = new_client(client_args)?;
-    let response = match client.with_timeout(RESPONSE_TIMEOUT).post("/v1/restart") {
-        Err(RequestError::ErrorResponse(problem)) if problem.status == 404 => {
-            let message = "the running agent is of an earlier release, which cannot restart itself";
-            let fix = "restart it through its supervisor, for example with `systemctl restart tidings`";
-            return Err(CliError::new(ExitKind::Failed, message, fix));
-        }
-        response => response?,
-    };
+    let response = client.with_timeout(RESPONSE_TIMEOUT).post("/v1/restart")?;
     let name = wait_until_back(&client, &output::parse_response(&response)?)?;
     output::print_object(client_args.output_args.output, &response, |body: RestartBody| {
         let rename = if name == body.name { String::new() } else { format!(" as {name}") };

@@ -112,7 +112,7 @@ impl SharedWriteArgs {
     }
 
     fn report(&self, verb: &str, response: Result<String, RequestError>) -> Result<(), CliError> {
-        let body = response.map_err(explain_error)?;
+        let body = response?;
         output::print_object(self.client_args.output_args.output, &body, |write: SharedWriteBody| {
             let key = escape_for_terminal(&write.key);
             Ok(match write.stamp {
@@ -133,7 +133,7 @@ impl PrefixArgs {
 
     /// Returns the agent's response and the list in it, and prints its warnings.
     fn fetch(&self) -> Result<(String, SharedListBody), CliError> {
-        let body = new_client(&self.client_args)?.get(&self.path()).map_err(explain_error)?;
+        let body = new_client(&self.client_args)?.get(&self.path())?;
         let list: SharedListBody = output::parse_response(&body)?;
         for warning in list.warning.iter().chain(list.hint.iter().filter(|_| list.unusable_map.is_none())) {
             print_warning(warning);
@@ -170,24 +170,8 @@ fn finish_write(warning: Option<String>, hint: Option<&str>) -> Result<(), CliEr
     ))
 }
 
-pub(crate) fn earlier_agent_error() -> CliError {
-    CliError::new(
-        ExitKind::Failed,
-        "the agent's release has no shared keys",
-        "upgrade the agent, or use another",
-    )
-}
-
-fn explain_error(error: RequestError) -> CliError {
-    let lacks_route =
-        matches!(&error, RequestError::ErrorResponse(problem) if problem.kind.ends_with(":no-such-route"));
-    if lacks_route { earlier_agent_error() } else { error.into() }
-}
-
 fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
-    let body = new_client(client_args)?
-        .get(&format!("/v1/shared/{}", percent_encode(key)))
-        .map_err(explain_error)?;
+    let body = new_client(client_args)?.get(&format!("/v1/shared/{}", percent_encode(key)))?;
     let entry: SharedKeyBody = output::parse_response(&body)?;
     if let Some(warning) = &entry.warning {
         print_warning(warning);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_api::bodies::{SeedBody, StatusBody, TrafficBody, unhealthy_reasons};
+use tidings_api::bodies::{SeedBody, StatusBody, TrafficBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration, format_truncated_list};
 use tidings_api::timestamps::elapsed_since;
@@ -22,7 +22,7 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
         let service_health = service_health::fetch_service_health_summary(&client);
         Ok(format_status_table(&status, &service_health, verbose || format == OutputFormat::Wide))
     })?;
-    let problems = if check { status_problems(&output::parse_response(&body)?) } else { Vec::new() };
+    let problems = if check { output::parse_response::<StatusBody>(&body)?.reasons } else { Vec::new() };
     if problems.is_empty() {
         return Ok(());
     }
@@ -33,20 +33,11 @@ pub fn run_status(check: bool, verbose: bool, client_args: &ClientArgs) -> Resul
     ))
 }
 
-/// Returns the list of problems in `status`. Older agents do not send this list, so it is then derived from
-/// the warnings and the number of unreachable nodes.
-pub fn status_problems(status: &StatusBody) -> Vec<String> {
-    if status.ok.is_some() {
-        return status.reasons.clone();
-    }
-    unhealthy_reasons(&status.warnings, status.unreachable, &[])
-}
-
 /// Formats the output of `tidings status`. A `verbose` table adds the protocol's counters and the seeds.
 fn format_status_table(status: &StatusBody, service_health: &str, verbose: bool) -> String {
     let mut lines = loopback_warning::format_problem_list(
         if status.maintenance { "this node is healthy and in maintenance" } else { "this node is healthy" },
-        &status_problems(status),
+        &status.reasons,
         &status.notes,
         status.loopback.as_ref(),
     );
@@ -177,7 +168,8 @@ mod tests {
 
     use expect_test::expect;
 
-    use tidings_api::bodies::BlockedStreamBody;
+    use tidings_api::bodies::shared_keys::SharedStatusBody;
+    use tidings_api::bodies::{BlockedStreamBody, unhealthy_reasons};
 
     use super::*;
 
@@ -204,7 +196,7 @@ mod tests {
             name: "api-1".to_owned(),
             cluster: "tidings".to_owned(),
             version: "0.1.0".to_owned(),
-            joined: Some(true),
+            joined: true,
             gossip: ([127, 0, 0, 1], 8434).into(),
             api: "127.0.0.1:8435".to_owned(),
             api_socket: None,
@@ -229,17 +221,17 @@ mod tests {
             received: traffic,
             dropped: BTreeMap::from([("cluster".to_owned(), 3), ("checksum".to_owned(), 0)]),
             warnings: vec![],
-            ok: None,
+            ok: true,
             reasons: vec![],
             encrypted: true,
             unencrypted: vec!["api-2".to_owned()],
             notes: vec![],
             seeds: vec![],
             missing: Vec::new(),
-            uptime_ms: None,
+            uptime_ms: 7_000,
             unanswered: vec![],
             loopback: None,
-            shared: None,
+            shared: SharedStatusBody::default(),
             maintenance: false,
         }
     }
@@ -249,7 +241,7 @@ mod tests {
         let mut status = healthy_status();
         let healthy_table = format_status_table(&status, "none registered", false);
         assert_eq!(healthy_table.lines().next(), Some("this node is healthy"));
-        status.warnings.push("something is odd: mend it".to_owned());
+        status.reasons = unhealthy_reasons(&["something is odd: mend it".to_owned()], 1, &[]);
         status.notes.push("something is worth a look".to_owned());
         status.api_socket = Some("unix:/run/t.sock".to_owned());
         status.unreachable = 1;

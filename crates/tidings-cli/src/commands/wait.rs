@@ -16,7 +16,6 @@ use tidings_api::text_format::{escape_for_terminal, format_count, format_truncat
 
 use crate::client::{AgentClient, ClientArgs, RequestError, key_url_path, percent_encode};
 use crate::commands::kv::search;
-use crate::commands::shared::earlier_agent_error;
 use crate::output;
 use own_instances::OwnInstancesCondition;
 
@@ -175,7 +174,7 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
 
 fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, CliError> {
     let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
-    let shared = status.shared.ok_or_else(earlier_agent_error)?;
+    let shared = status.shared;
     let asked = "shared keys known".to_owned();
     let found = match shared.waiting_for.as_slice() {
         _ if shared.ready => asked.clone(),

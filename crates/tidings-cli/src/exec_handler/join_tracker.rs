@@ -33,7 +33,7 @@ enum JoinProgress {
 impl JoinTracker {
     /// Checks the `status` of a ready agent. Fails with the reason if the agent's lists may be incomplete.
     pub(super) fn check(&mut self, status: &StatusBody) -> Result<(), &'static str> {
-        if status.joined == Some(false) {
+        if !status.joined {
             return Err("the agent has not joined its cluster; run `tidings status` to see why");
         }
         if status.generation != self.generation {

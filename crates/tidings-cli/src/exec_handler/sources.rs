@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::thread::{self, sleep};
 
 use serde_json::Value;
+use tidings_api::bodies::NodeStateBody;
 use tidings_api::bodies::event::EventBody;
-use tidings_api::bodies::{MemberStateBody, NodeStateBody};
 
 use super::{FetchError, ListedMember, Snapshot, WatchSource};
 use crate::client::{AgentClient, percent_encode};
@@ -87,7 +87,7 @@ impl WatchSource for KeySource {
         }
         let mut hasher = DefaultHasher::new();
         for node in &nodes {
-            let state = node.state.map(MemberStateBody::as_str);
+            let state = node.state.as_str();
             (&node.name, node.generation, state, node.entries.len()).hash(&mut hasher);
             for entry in &node.entries {
                 let version = (!self.only_changes).then_some(entry.version);

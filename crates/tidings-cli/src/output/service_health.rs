@@ -14,8 +14,8 @@ use crate::client::{AgentClient, RequestError};
 /// reworded only for display.
 pub(crate) const DRAINED_REASON: &str = "it was drained";
 
-/// The `reason` of every instance on a departed node, in the wording of this release and of earlier ones.
-const DEPARTED_REASONS: [&str; 2] = ["its node has departed", "its node has left"];
+/// The `reason` of every instance on a departed node.
+const DEPARTED_REASON: &str = "its node has departed";
 
 /// How long `tidings status` waits for the list of instances. The timeout is short, so that a slow service
 /// lookup does not hold up the rest of the status.
@@ -47,7 +47,7 @@ pub(crate) fn reason_suffix(reason: Option<&str>) -> String {
 /// Returns whether the node of `instance` has departed. Such an instance is listed until its node is forgotten,
 /// but no longer counts as one of its service's instances, because it was retired on purpose.
 pub(crate) fn has_departed(instance: &InstanceBody) -> bool {
-    instance.reason.as_deref().is_some_and(|reason| DEPARTED_REASONS.contains(&reason))
+    instance.reason.as_deref() == Some(DEPARTED_REASON)
 }
 
 /// Summarises the health of all services in the cluster. If the agent cannot list the instances, for example
@@ -136,17 +136,15 @@ mod tests {
 
     #[test]
     fn summary_does_not_count_instances_of_departed_nodes() {
-        for reason in DEPARTED_REASONS {
-            let departed =
-                |service| InstanceBody { reason: Some(reason.to_owned()), ..instance(service, false) };
-            let instances = [instance("web", true), departed("web"), instance("web", false), departed("pay")];
-            assert_eq!(summarise(&instances[..2]), "1 service in the cluster, all instances live");
-            assert_eq!(
-                summarise(&instances),
-                "2 services in the cluster, 1 with no instance left: pay; 1 degraded: web (1 of 2 instances \
+        let departed =
+            |service| InstanceBody { reason: Some(DEPARTED_REASON.to_owned()), ..instance(service, false) };
+        let instances = [instance("web", true), departed("web"), instance("web", false), departed("pay")];
+        assert_eq!(summarise(&instances[..2]), "1 service in the cluster, all instances live");
+        assert_eq!(
+            summarise(&instances),
+            "2 services in the cluster, 1 with no instance left: pay; 1 degraded: web (1 of 2 instances \
                  live); see `tidings services`"
-            );
-        }
+        );
     }
 
     #[test]

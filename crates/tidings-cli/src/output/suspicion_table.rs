@@ -48,7 +48,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use tidings_api::bodies::SuspicionBody;
+    use tidings_api::bodies::{MemberStateBody, SuspicionBody};
 
     fn node_with_suspicion_level(name: &str, silence: f64, accusers: &[(&str, u32)]) -> NodeStateBody {
         let accusers =
@@ -62,10 +62,10 @@ mod tests {
         let name = name.to_owned();
         NodeStateBody {
             name,
-            state: None,
+            state: MemberStateBody::Live,
             generation: 1,
             max_version: 1,
-            answers: None,
+            answers: true,
             suspected: suspicion,
             entries: vec![],
         }

@@ -12,7 +12,7 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
 /** @import { App } from "./main.js" */
 
 /**
- * @typedef Member A node as `/v1/members` returns it. Earlier releases omit some fields.
+ * @typedef Member A node as `/v1/members` returns it.
  * @property {string} name
  * @property {string} address
  * @property {string} state
@@ -166,9 +166,6 @@ export function defineFeeds(app) {
         if (body.counts.values.length > 1) body.counts.values.pop();
         app.timeline = { ...body, changes: presentChanges(body.changes) };
       },
-      onUnsupported: () => {
-        app.timeline = null;
-      },
     },
     checks: {
       path: () =>
@@ -191,9 +188,6 @@ export function defineFeeds(app) {
       onResponse(body) {
         app.views = parseViews(body, app.views);
         recordConfirmedWrites(app.confirmedWrites, app.views, app.state);
-      },
-      onUnsupported: () => {
-        app.views = null;
       },
     },
     writeTimes: {

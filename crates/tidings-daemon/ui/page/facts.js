@@ -18,13 +18,13 @@ import { formatAgo, formatList, pluralise, shortName } from "./format.js";
  * @property {string} self
  * @property {number} now
  * @property {number} roundIntervalMs
- * @property {import("./views.js").ClusterViews | null | undefined} views
+ * @property {import("./views.js").ClusterViews | undefined} views
  * @property {Map<string, Evidence>} evidence
  * @property {Map<string, Partial<import("./endpoints.js").Member>>} members
  * @property {any} status
  * @property {import("./endpoints.js").Instance[] | null} services
  * @property {import("./endpoints.js").Instance[] | null} [checks] the instances of the failing service, with their checks
- * @property {import("./endpoints.js").Timeline | null} [timeline]
+ * @property {import("./endpoints.js").Timeline} [timeline]
  * @property {import("./connection.js").ConnectionState} [connection]
  * @property {() => void} [enterToken]
  * @property {number} [clockOffset]

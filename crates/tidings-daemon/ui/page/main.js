@@ -44,15 +44,14 @@ import * as traceScreen from "./screens/trace.js";
  * @property {Map<string, import("./endpoints.js").Member>} members
  * @property {Map<string, import("./facts.js").Evidence>} evidence
  * @property {import("./endpoints.js").EvidenceSample[]} evidenceSamples
- * @property {import("./views.js").ClusterViews | null | undefined} views each node's report of the writes that it lacks; `null`
- *   if the agent cannot query the other nodes
+ * @property {import("./views.js").ClusterViews | undefined} views each node's report of the writes that it lacks
  * @property {Map<number, Set<string>>} confirmedWrites the nodes that have confirmed each write batch, by batch id
  * @property {import("./endpoints.js").HistoryEntry[] | null} history
  * @property {import("./endpoints.js").SharedListing} shared
  * @property {import("./endpoints.js").Topic[] | null} topics
  * @property {import("./endpoints.js").Instance[] | null} services
  * @property {import("./endpoints.js").Instance[] | null} checks the instances of the failing or displayed service, with their checks
- * @property {import("./endpoints.js").Timeline | null | undefined} timeline `null` if the agent keeps no timeline
+ * @property {import("./endpoints.js").Timeline | undefined} timeline
  * @property {import("./exchanges.js").Exchange[] | null} exchanges
  * @property {import("./demo.js").DemoState | null} demo `null` unless the page is served by `tidings demo`
  * @property {import("./routes.js").Route} route

@@ -33,7 +33,7 @@ export const focusSharedKeys = () => document.getElementById(HEADING_ID)?.focus(
 const nodeLink = (/** @type {string} */ name) => h("a", { href: nodeUrl(name), title: name }, shortName(name, 24));
 
 /**
- * Renders the section, if the agent supports shared keys.
+ * Renders the section, once the agent's status has arrived.
  * @param {App} app
  * @param {SharedKey[]} matches the keys that match the search
  */

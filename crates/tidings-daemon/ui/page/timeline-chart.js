@@ -315,7 +315,7 @@ export function renderTimelineChart(app, timeWindow, sections, { problemSince = 
       onpointermove: onPointerMove,
       onpointerleave: () => setHoveredTime(null),
     },
-    h("h2", { id: "hour" }, app.timeline === null ? "Since the page was opened" : `The last ${describeTimeWindow(timeWindow)}`),
+    h("h2", { id: "hour" }, `The last ${describeTimeWindow(timeWindow)}`),
     renderTimeAxis(
       timeWindow,
       width,

@@ -71,7 +71,7 @@ export function listReplicaLags(views, state) {
 
 /**
  * Returns the total number of missing writes for each node that lacks any. Writes that may still be in flight are not counted.
- * @param {ClusterViews | null | undefined} views
+ * @param {ClusterViews | undefined} views
  * @param {StoreState} state
  * @returns {Map<string, number>}
  */
@@ -125,13 +125,13 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
 /**
  * Returns whether a node has received a batch of writes. A node that is not live counts if it made or confirmed the writes
  * before. A live node also counts if its release does not support the query.
- * @param {{state: StoreState, self: string, views: ClusterViews | null | undefined, confirmedWrites: Map<number, Set<string>>}} app
+ * @param {{state: StoreState, self: string, views: ClusterViews | undefined, confirmedWrites: Map<number, Set<string>>}} app
  * @param {WriteBatch} batch
  * @param {string} name
  */
 export function nodeHasWrite({ state, self, views, confirmedWrites }, batch, name) {
   if (name === self || name === batch.owner || confirmedWrites.get(batch.id)?.has(incarnationOf(state, name))) return true;
-  return state.snapshot.nodes.get(name)?.state === "live" && (views === null || views?.nodes.get(name)?.state === "older");
+  return state.snapshot.nodes.get(name)?.state === "live" && views?.nodes.get(name)?.state === "older";
 }
 
 /**

@@ -20,12 +20,8 @@ export const NOW = Date.parse("2026-01-01T00:01:00Z");
  * @param {string[]} [options.services] instances, written as in `pay b failing`
  * @param {object} [options.status]
  * @param {Record<string, Partial<Member>>} [options.members]
- * @param {boolean} [options.isFirstRelease] whether the agent is too old to query the other nodes
  */
-export function buildKnowledge(
-  nodeStates,
-  { views, zones = {}, services = [], status = {}, members = {}, isFirstRelease = false } = {},
-) {
+export function buildKnowledge(nodeStates, { views, zones = {}, services = [], status = {}, members = {} } = {}) {
   const state = createStore();
   const buildEvent = (/** @type {object} */ fields, at = NOW - 60_000) => ({
     type: "",
@@ -88,7 +84,7 @@ export function buildKnowledge(
     status: { warnings: /** @type {string[]} */ ([]), ...status },
     confirmedWrites: new Map(),
     services: /** @type {import("../page/endpoints.js").Instance[]} */ (instances),
-    views: isFirstRelease ? null : parseViews({ at: new Date(NOW).toISOString(), nodes: nodeViews }),
+    views: parseViews({ at: new Date(NOW).toISOString(), nodes: nodeViews }),
   };
 }
 

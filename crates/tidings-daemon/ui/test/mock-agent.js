@@ -26,7 +26,6 @@ import { createMockSharedKeys } from "./mock-shared-keys.js";
  * @property {import("./mock-shared-keys.js").MockSharedKeys | null} [sharedKeys] by default, the agent does not support them
  * @property {number} [uptime] how long the agent has been running
  * @property {number} [writesPerSecond]
- * @property {boolean} [isFirstRelease] whether the agent has only the routes and fields of the first release
  *
  * @typedef {Required<Omit<Scenario, "nodes" | "zones">> & {nodeNames: string[], createdAt: number, zoneForNode: (name: string) => string, entries: MockEntry[]}} MockCluster
  * @typedef {{owner: string, key: string, value: string, version: number, generation: number, at: string}} MockEntry
@@ -97,7 +96,6 @@ function buildMockCluster({ nodes, zones, ...scenario }) {
   const cluster = {
     ...emptyDefaults,
     ...timeDefaults,
-    isFirstRelease: false,
     ...scenario,
     nodeNames,
     createdAt: Date.now(),

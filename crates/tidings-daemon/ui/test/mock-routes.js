@@ -74,28 +74,24 @@ const memberState = ({ unreachable, departed }, name) =>
  * @param {MockCluster} cluster
  */
 function mockMembers(cluster) {
-  const { nodeNames, createdAt, suspected, uptime, isFirstRelease, zoneForNode } = cluster;
+  const { nodeNames, createdAt, suspected, uptime, zoneForNode } = cluster;
   const ringOrder = nodeNames.map((name, i) => ({ name, at: seededRandom(i + 1, 1e9) })).sort((a, b) => a.at - b.at);
   const ringPositions = new Map(ringOrder.map(({ name }, place) => [name, place]));
   return nodeNames.map((name, i) => {
     const state = memberState(cluster, name);
     const isSuspected = suspected.includes(name);
-    const baseMember = {
-      name,
-      address: `10.0.${i >> 8}.${(i + 7) % 256}:8434`,
-      state,
-      answers: state === "live" && !isSuspected,
-      generation: createdAt - uptime,
-      self: i === 0 || undefined,
-    };
-    if (isFirstRelease) return baseMember;
     const since = state === "unreachable" ? unreachableSince(cluster, name) : createdAt - uptime;
     let lastContactMs = seededRandom(Date.now() + i, 1_900);
     if (state === "unreachable") lastContactMs = Date.now() - since + 2_000;
     else if (isSuspected) lastContactMs = Date.now() - createdAt + 4_000;
     const suspicion = isSuspected ? { suspected_since: toIsoTime(createdAt - 2_000) } : {};
     return {
-      ...baseMember,
+      name,
+      address: `10.0.${i >> 8}.${(i + 7) % 256}:8434`,
+      state,
+      answers: state === "live" && !isSuspected,
+      generation: createdAt - uptime,
+      self: i === 0 || undefined,
       ...suspicion,
       place: ringPositions.get(name),
       since: toIsoTime(since),
@@ -112,8 +108,7 @@ function mockMembers(cluster) {
  * @param {MockCluster} cluster
  */
 function mockInstances(cluster) {
-  const { services, failing, failingFor, maintenance, unchecked, nodeNames, createdAt, uptime, isFirstRelease, zoneForNode } =
-    cluster;
+  const { services, failing, failingFor, maintenance, unchecked, nodeNames, createdAt, uptime, zoneForNode } = cluster;
   return Object.entries(services).flatMap(([service, nodes], serviceIndex) =>
     nodes.map((node) => {
       const output = failing[`${service} ${node}`];
@@ -123,7 +118,7 @@ function mockInstances(cluster) {
       if (state !== "live") reason = `its node is ${state}`;
       else if (output) reason = output.split("\n")[0];
       else if (health !== "passing") reason = "it is in maintenance";
-      const baseInstance = {
+      return {
         service,
         id: "1",
         node,
@@ -135,9 +130,9 @@ function mockInstances(cluster) {
         health,
         live: !reason,
         reason,
+        since: toIsoTime(output ? createdAt - failingFor : createdAt - uptime + 120_000),
+        checked: !unchecked.includes(service),
       };
-      const since = output ? createdAt - failingFor : createdAt - uptime + 120_000;
-      return isFirstRelease ? baseInstance : { ...baseInstance, since: toIsoTime(since), checked: !unchecked.includes(service) };
     }),
   );
 }
@@ -237,7 +232,7 @@ function mockTimeline(cluster) {
  */
 // eslint-disable-next-line max-lines-per-function -- This is one table of all routes.
 export function mockRoutes(cluster, sharedStatus) {
-  const { nodeNames, unreachable, suspected, behind, seeds, warnings, createdAt, uptime, isFirstRelease, entries } = cluster;
+  const { nodeNames, unreachable, suspected, behind, seeds, warnings, createdAt, uptime, entries } = cluster;
   const isLive = (/** @type {string} */ name) => memberState(cluster, name) === "live";
   const accusers = nodeNames
     .filter(isLive)
@@ -262,37 +257,6 @@ export function mockRoutes(cluster, sharedStatus) {
       not_live: Object.fromEntries(unreachable.map((peer) => [peer, "unreachable"])),
     };
   };
-  const firstReleaseRoutes = {
-    "/v1/status"() {
-      const rounds = Math.floor((Date.now() - createdAt + uptime) / 1000);
-      const sent = { datagrams: rounds, datagram_bytes: rounds * 131, streams: 0, stream_bytes: 0 };
-      const seedStatuses = seeds.map((seed) => ({ ...seed, attempts: rounds }));
-      return {
-        name: nodeNames[0],
-        gossip: "10.0.0.7:8434",
-        rounds,
-        sent,
-        received: sent,
-        dropped: {},
-        warnings,
-        reasons: warnings,
-        shared: sharedStatus,
-        ...(isFirstRelease ? {} : { seeds: seedStatuses }),
-      };
-    },
-    "/v1/members": () => mockMembers(cluster),
-    "/v1/kv"(/** @type {URL} */ { searchParams }) {
-      const owners = nodeNames.filter((name) => [null, name].includes(searchParams.get("owner")));
-      return owners.map((name) => ({
-        name,
-        state: memberState(cluster, name),
-        suspected: name === nodeNames[0] ? null : mockEvidence(name),
-        entries: entries.filter((entry) => entry.owner === name && entry.key.startsWith(searchParams.get("prefix") ?? "")),
-      }));
-    },
-    "/v1/services": () => mockInstances(cluster),
-  };
-  if (isFirstRelease) return firstReleaseRoutes;
   const mockExchange = (/** @type {number} */ secondsAgo) => {
     const epochSeconds = Math.floor(Date.now() / 1000) - secondsAgo;
     const to = nodeNames[1 + seededRandom(Math.floor(Date.now() / 1000) - secondsAgo, nodeNames.length - 1)];
@@ -314,7 +278,34 @@ export function mockRoutes(cluster, sharedStatus) {
       : []),
   ];
   return {
-    ...firstReleaseRoutes,
+    "/v1/status"() {
+      const rounds = Math.floor((Date.now() - createdAt + uptime) / 1000);
+      const sent = { datagrams: rounds, datagram_bytes: rounds * 131, streams: 0, stream_bytes: 0 };
+      const seedStatuses = seeds.map((seed) => ({ ...seed, attempts: rounds }));
+      return {
+        name: nodeNames[0],
+        gossip: "10.0.0.7:8434",
+        rounds,
+        sent,
+        received: sent,
+        dropped: {},
+        warnings,
+        reasons: warnings,
+        shared: sharedStatus,
+        seeds: seedStatuses,
+      };
+    },
+    "/v1/members": () => mockMembers(cluster),
+    "/v1/kv"(/** @type {URL} */ { searchParams }) {
+      const owners = nodeNames.filter((name) => [null, name].includes(searchParams.get("owner")));
+      return owners.map((name) => ({
+        name,
+        state: memberState(cluster, name),
+        suspected: name === nodeNames[0] ? null : mockEvidence(name),
+        entries: entries.filter((entry) => entry.owner === name && entry.key.startsWith(searchParams.get("prefix") ?? "")),
+      }));
+    },
+    "/v1/services": () => mockInstances(cluster),
     "/v1/timeline": () => mockTimeline(cluster),
     "/v1/trace/trace": () => mockTrace(cluster),
     "/v1/topics": () => [

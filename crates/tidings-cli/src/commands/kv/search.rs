@@ -35,7 +35,7 @@ pub(crate) fn warn_if_incomplete(client: &AgentClient) {
 /// Returns the warning of [`warn_if_incomplete`], if there is one.
 pub(crate) fn fetch_gap_warning(client: &AgentClient) -> Option<String> {
     let status: StatusBody = serde_json::from_str(&client.get("/v1/status").ok()?).ok()?;
-    describe_gaps(status.joined != Some(false), &status.missing)
+    describe_gaps(status.joined, &status.missing)
 }
 
 pub(crate) fn warn_of_gaps(has_joined: bool, missing: &[String]) {
@@ -156,7 +156,9 @@ pub(crate) fn has_owned_keys(client: &AgentClient, prefix: &str, owner: Option<&
 /// Reads shared keys for a hint, which must neither fail a command nor wait for keys that the agent lacks.
 fn fetch_shared(client: &AgentClient, path: &str) -> Option<String> {
     let status: StatusBody = serde_json::from_str(&client.get("/v1/status").ok()?).ok()?;
-    status.shared.filter(|shared| shared.ready && shared.keys > 0)?;
+    if !status.shared.ready || status.shared.keys == 0 {
+        return None;
+    }
     client.get(path).ok()
 }
 
@@ -213,14 +215,15 @@ fn find_owners(client: &AgentClient, key: &str) -> Vec<NodeStateBody> {
     let body = client.get(&format!("/v1/kv?prefix={}", percent_encode(key))).unwrap_or_default();
     let mut nodes: Vec<NodeStateBody> = serde_json::from_str(&body).unwrap_or_default();
     nodes.retain(|node| node.entries.iter().any(|entry| entry.key == key));
-    nodes.sort_by_key(|node| node.state != Some(MemberStateBody::Live));
+    nodes.sort_by_key(|node| node.state != MemberStateBody::Live);
     nodes
 }
 
 fn owner_label(node: &NodeStateBody) -> String {
-    match node.state.filter(|state| *state != MemberStateBody::Live) {
-        Some(state) => format!("{} ({})", node.name, state.as_str()),
-        None => node.name.clone(),
+    if node.state == MemberStateBody::Live {
+        node.name.clone()
+    } else {
+        format!("{} ({})", node.name, node.state.as_str())
     }
 }
 

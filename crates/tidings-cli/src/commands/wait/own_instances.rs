@@ -73,7 +73,7 @@ impl OwnInstancesCondition {
 /// Describes why the agent's own instances are not all in service, or returns `None` if they are.
 fn find_local_obstacle(client: &AgentClient) -> Result<Option<String>, CliError> {
     let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
-    if status.joined == Some(false) {
+    if !status.joined {
         return Ok(Some("this node has not joined its cluster".to_owned()));
     }
     let instances: Vec<InstanceBody> = output::parse_response(&client.get("/v1/services?node=@self")?)?;

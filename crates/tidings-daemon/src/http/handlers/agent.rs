@@ -41,14 +41,22 @@ pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     let one_way_nodes = one_way_link_detection::find_one_way_links(&state, &members).await?;
     let maintenance = maintenance_body(&state.node).await?;
     let shared = state.node.shared()?.status().await?;
+    let shared_body = SharedStatusBody::new(&shared, state.accepts_shared_writes);
+    let uptime = state.started_at.elapsed();
     let mut body = StatusBody {
         maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
         missing: state.catalog.state_gaps().await?.missing,
-        uptime_ms: Some(tidings_api::timestamps::saturating_millis(state.started_at.elapsed())),
         loopback: state.loopback_notice(),
-        shared: Some(SharedStatusBody::new(&shared, state.accepts_shared_writes)),
-        ..StatusBody::new(status, &members, &state.api_address, seeds.collect(), warnings)
+        ..StatusBody::new(
+            status,
+            &members,
+            &state.api_address,
+            seeds.collect(),
+            warnings,
+            uptime,
+            shared_body,
+        )
     };
     if shared.is_holder && !body.encrypted {
         body.notes.extend(default_cluster_warning(&body.cluster).map(str::to_owned));
@@ -120,7 +128,7 @@ pub(crate) async fn list_keys(
         let zone = descriptions.get(name).and_then(|description| description.zone.as_deref());
         if (answers || !filter.live) && filter.nodes.matches((*standing).into(), answers, zone) {
             node.entries.retain(|key, _| filter.key.as_ref().is_none_or(|wanted| wanted == key.as_str()));
-            bodies.push(NodeStateBody { answers: Some(answers), ..NodeStateBody::from(&node) });
+            bodies.push(NodeStateBody::new(&node, answers));
         }
     }
     state.event_log.add_receive_times(bodies.iter_mut().flat_map(|node_state| &mut node_state.entries)).await;

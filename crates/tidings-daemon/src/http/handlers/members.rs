@@ -47,9 +47,7 @@ pub(crate) async fn list_members(
             && filter.nodes.matches(member_state, answers, zone)
     };
     let mut members = state.build_member_bodies().await?;
-    members.retain(|member| {
-        matches(&member.name, member.state, member.answers == Some(true), member.zone.as_deref())
-    });
+    members.retain(|member| matches(&member.name, member.state, member.answers, member.zone.as_deref()));
     let known_members = members.into_iter().map(KnownOrForgottenMember::Known);
     let lists_forgotten = filter.all || filter.nodes.asks_for("forgotten");
     let mut forgotten = if lists_forgotten { state.node.forgotten_nodes().await? } else { Vec::new() };

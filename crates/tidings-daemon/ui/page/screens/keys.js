@@ -6,7 +6,6 @@ import { h } from "../dom.js";
 import { formatBytes, formatKey, formatNumber, pluralise, quoteName, shortName, truncate, truncateMiddle } from "../format.js";
 import { deleteKey, openEditor, parseInstanceKey, renderEditor } from "../key-editor.js";
 import { entryId, formatExpiry, metadataLookup, refreshMetadata } from "../key-metadata.js";
-import { routeUrl } from "../routes.js";
 import { focusSharedKeys, renderSharedKeys } from "../shared-keys.js";
 import { allEntries } from "../store.js";
 import { columnWidths, compareNaturally, searchRows } from "../tables/columns.js";
@@ -32,10 +31,7 @@ export const requiredFeeds = (app) => (app.status?.shared ? ["shared"] : []);
  * @param {App} app
  */
 export function render(app) {
-  const { name, params } = app.route;
-  // Older links carry the search text in the path.
-  if (name) location.replace(routeUrl("keys", "", { find: name }));
-  const { find: query = "", sort = "-written" } = params;
+  const { find: query = "", sort = "-written" } = app.route.params;
   /** @type {{expandedId: string}} */
   const uiState = (app.uiState.keys ??= { expandedId: "" });
   const entries = allEntries(app.state.snapshot);

@@ -59,11 +59,6 @@ const nodeLink = (name) => h("a", { class: "name", href: nodeUrl(name), title: n
  */
 export function render(app) {
   const { views } = app;
-  if (views === null)
-    return [
-      renderHeadline(["This agent cannot measure replication lag."]),
-      h("p", null, "Upgrade the agent to use this screen."),
-    ];
   if (!views) return renderHeadline(["Querying all nodes…"]);
   const presentNodes = listNodes(app).filter((node) => node.state !== "departed");
   const lagging = laggingNodes(app);

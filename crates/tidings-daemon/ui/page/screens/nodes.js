@@ -34,12 +34,11 @@ import { formatNumber } from "../format.js";
 export const requiredFeeds = (app) => ["views", ...(shouldPollFailureEvidence(app) ? ["evidence"] : []), ...sidebarFeeds(app)];
 
 /**
- * Returns whether the screen has to poll the agent's failure detection data. It does if some node is not answering. It also does
- * if the agent runs an earlier release, whose member list lacks the time of the last contact.
+ * Returns whether the screen has to poll the agent's failure detection data. It does if some node is not answering.
  * @param {App} app
  */
 const shouldPollFailureEvidence = ({ members, self }) =>
-  [...members.values()].some((member) => member.name !== self && (!member.answers || member.last_contact_ms === undefined));
+  [...members.values()].some((member) => member.name !== self && !member.answers);
 
 /**
  * Renders the Nodes screen.
@@ -47,9 +46,7 @@ const shouldPollFailureEvidence = ({ members, self }) =>
  */
 export function render(app) {
   const allRows = nodeRows(app);
-  const { state: stateParam = "", find: query = "", by: grouping = "zone", sort = "name" } = app.route.params;
-  // Older links call the departed state "left".
-  const state = stateParam === "left" ? "departed" : stateParam;
+  const { state = "", find: query = "", by: grouping = "zone", sort = "name" } = app.route.params;
   const timeWindow = currentTimeWindow(app);
   const isLargeTable = groupingMode(allRows.length) !== "flat";
   const hasZones = allRows.some((row) => row.zone);

@@ -179,14 +179,3 @@ test("the Lag screen lists nodes that are behind, and does not count silent node
     .locator("title", { hasText: "cache-4 has not yet received 3 writes from web-2" })
     .waitFor({ state: "attached" });
 });
-
-test("an agent that cannot query other nodes says so, and still lists the nodes", async () => {
-  const page = await openScenario({ nodes: 5, isFirstRelease: true }, "lag");
-  await waitForHeadline(page, "This agent cannot measure replication lag.");
-  await page.getByRole("link", { name: "Nodes" }).click();
-  await waitForHeadline(page, "All 5 nodes are live.");
-  await page
-    .getByRole("cell", { name: /^0\.\d s ago|^\d s ago/ })
-    .first()
-    .waitFor();
-});

@@ -165,15 +165,6 @@ test("a node that is behind is reported on the Overview and on the Lag screen", 
   await waitForHeadline(page, /^cache-4 is 3 writes behind\./);
 });
 
-test("the page works with an agent of the first release, and claims no agreement", async () => {
-  const page = await openScenario({ nodes: 5, isFirstRelease: true });
-  await waitForHeadline(page, "All 5 nodes are live.");
-  await waitForText(page, "Since the page was opened");
-  assert.equal(await page.getByText(/agree|in sync/).count(), 0);
-  await page.getByRole("link", { name: "Lag" }).click();
-  await waitForHeadline(page, "This agent cannot measure replication lag.");
-});
-
 test("an unknown route shows the not-found screen", async () => {
   const page = await openScenario({ nodes: 3 }, "nope");
   await waitForHeadline(page, "Page not found.");

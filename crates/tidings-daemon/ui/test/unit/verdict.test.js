@@ -67,7 +67,7 @@ test("the most important problem becomes the headline", () => {
 });
 
 test("nodes are said to agree only if all of them answered", () => {
-  assert.equal(headlineText(buildKnowledge(fiveLiveNodes, { isFirstRelease: true })), "All 5 nodes are live.");
+  assert.equal(headlineText(buildKnowledge(fiveLiveNodes, { views: [] })), "All 5 nodes are live.");
   assert.equal(
     headlineText(
       buildKnowledge({ a: "live", b: "live", c: "live" }, { views: [answeredView("b"), { name: "c", state: "silent" }] }),

@@ -20,11 +20,6 @@ test("a node counts as having a write only after its view confirms it", () => {
     ["a", "b", "c", "d"].map((name) => nodeHasWrite(app, batch, name)),
     [true, true, false, false],
   );
-  const withoutViews = buildKnowledge({ a: "live", b: "live", c: "unreachable" }, { isFirstRelease: true });
-  assert.deepEqual(
-    ["a", "b", "c"].map((name) => nodeHasWrite(withoutViews, withoutViews.state.writeBatches[0], name)),
-    [true, true, false],
-  );
 });
 
 test("a view that is carried over does not confirm later writes", () => {

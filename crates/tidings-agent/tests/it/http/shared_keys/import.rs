@@ -1,15 +1,13 @@
 //! An import is one change.
 
 use std::fs;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 use tidings::internal::shared::read_saved_records;
 
 use super::start_pair;
 use crate::harness::process::Process;
-use crate::harness::stub_server::RecordingServer;
-use crate::harness::{Agent, CommandOutput, run_tidings, tidings_command};
+use crate::harness::{Agent, CommandOutput, tidings_command};
 use crate::services::third_party_tools::write_temp_file;
 
 /// Returns an export of `count` keys under `app/`, of which the first `new_count` are `new` and the others `old`.
@@ -83,34 +81,6 @@ fn unconfirmed_import_takes_effect_whole() {
     bob.wait_for_exit();
     assert_eq!(import(&ann, &export(5, 5), &["--wait", "10ms"]).exit_code, Some(4));
     assert_eq!(ann.get_json("/v1/shared?prefix=app/")["keys"].as_array().unwrap().len(), 5);
-}
-
-#[test]
-fn agent_of_release_0_1_3_gets_every_key_despite_a_missing_confirmation() {
-    let agent = Agent::start("ann", &[]);
-    let refusal = agent.request("PATCH", "/v1/shared", b"").body;
-    let [listing, status] = ["/v1/shared", "/v1/status"].map(|path| agent.request("GET", path, b"").body);
-    let is_first_request = AtomicBool::new(true);
-    let old_agent = RecordingServer::start(move |target| {
-        let (code, body) = match target {
-            _ if is_first_request.swap(false, Ordering::Relaxed) => (405, refusal.as_str()),
-            "/v1/shared" => (200, listing.as_str()),
-            "/v1/status" => (200, status.as_str()),
-            _ => (202, r#"{"key": "a", "stamp": 1, "confirmed": false, "warning": "not confirmed"}"#),
-        };
-        format!("HTTP/1.1 {code} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
-    });
-    let (_dir, file) = write_temp_file("export.json", &export(2, 0));
-    let output = run_tidings(&["shared", "import", &file, "--api", &old_agent.address.to_string()]);
-    assert_eq!(
-        (output.exit_code, output.stdout.as_str()),
-        (Some(4), "imported 2 keys\n"),
-        "{}",
-        output.stderr
-    );
-    let [.., first, second] = [(); 5].map(|()| old_agent.next_request());
-    assert!(first.starts_with("put /v1/shared/app%2f0?wait=10000ms"), "{first}");
-    assert!(second.starts_with("put /v1/shared/app%2f1?wait=0ms"), "{second}");
 }
 
 #[test]

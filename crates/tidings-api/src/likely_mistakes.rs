@@ -74,7 +74,6 @@ pub fn describe_lookalike_in_syntax(line: &str) -> Option<String> {
             (Some(_), _) => {}
             (None, '"' | '\'') => open_string = Some((offset, character)),
             (None, '#') => break,
-            (None, '\u{feff}') if offset == 0 => {}
             (None, _) => {
                 if let Some(description) = describe_lookalike_char(character) {
                     return Some(description);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+use tidings::internal::{MalformedText, decode_text};
 
 /// The maximum size of a file that a flag or a setting names.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -30,15 +31,10 @@ pub fn read_limited(input: impl io::Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a PEM file as UTF-8 without a byte order mark, which would make the PEM parser miss the first line.
-/// Other bytes are left as they are, because the comments in a bundle may have any encoding.
+/// Reads a PEM file. Malformed text is no error, because the comments in a bundle may have any encoding.
 pub fn read_pem_file(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = read_file(path)?;
-    match bytes.as_slice() {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Ok(decode_text_file(bytes).map_err(io::Error::other)?.into()),
-        [0xef, 0xbb, 0xbf, pem @ ..] => Ok(pem.to_vec()),
-        _ => Ok(bytes),
-    }
+    Ok(decode_text(&bytes).unwrap_or_else(MalformedText::into_lossy_text).into_owned().into())
 }
 
 /// Removes surrounding whitespace, byte order marks and zero-width spaces, and one pair of matching quotes.
@@ -49,32 +45,9 @@ pub fn trim_and_unquote(text: &str) -> &str {
     unquoted.map_or(text, |inner| inner.trim_matches(is_padding))
 }
 
-/// Decodes a text file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark, as some editors and
-/// shells write it. The error is a message for the user.
+/// Returns the text of a file that has these `bytes`. The error is a message for the user, with the fix.
 pub fn decode_text_file(bytes: Vec<u8>) -> Result<String, String> {
-    let decode_utf16 = |unit_from_bytes: fn([u8; 2]) -> u16| {
-        let code_units = bytes[2..]
-            .chunks(2)
-            .map(|pair| unit_from_bytes([pair[0], pair.get(1).copied().unwrap_or_default()]));
-        char::decode_utf16(code_units)
-            .collect::<Result<String, _>>()
-            .map_err(|_| "the file starts with a UTF-16 byte order mark but is not valid UTF-16".to_owned())
-    };
-    match bytes.as_slice() {
-        [0xff, 0xfe, ..] => return decode_utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => return decode_utf16(u16::from_be_bytes),
-        _ if bytes.contains(&0) => {
-            return Err(
-                "the file is binary, or UTF-16 without a byte order mark: save it as UTF-8".to_owned()
-            );
-        }
-        _ => {}
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid_len = error.utf8_error().valid_up_to();
-        let line_number = error.as_bytes()[..valid_len].iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line_number} is not valid UTF-8: save the file as UTF-8")
-    })
+    decode_text(&bytes).map(String::from).map_err(|error| format!("{error}: save the file as UTF-8"))
 }
 
 /// Parses a duration such as `500ms` or `1h 30m`. The error is a message for the user.

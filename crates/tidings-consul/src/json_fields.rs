@@ -30,9 +30,8 @@ pub(crate) struct Field {
 const MAX_DURATION: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 
 impl JsonFields {
-    /// Parses a request body as a JSON object, ignoring a leading byte order mark.
+    /// Parses a request body as a JSON object.
     pub(crate) fn from_body(body: &[u8]) -> Result<Self, RequestError> {
-        let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
         if body.trim_ascii().is_empty() {
             return Err(decode_error("the body is empty"));
         }
@@ -368,8 +367,7 @@ mod tests {
 
     #[test]
     fn accepts_any_field_spelling_and_rejects_non_object_bodies() {
-        let body =
-            b"\xef\xbb\xbf{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
+        let body = b"{\"tagged_addresses\": null, \"Port\": \"80\", \"TTL\": 5000000000, \"a\": {\"b\": 1}}";
         let mut fields = JsonFields::from_body(body).expect("an object");
         assert_eq!(fields.take_u16("port", 0), Ok(80));
         assert_eq!(fields.take_duration("ttl", &mut Warnings::default()), Ok(Some(Duration::from_secs(5))));

@@ -12,6 +12,7 @@ pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscripti
 pub use crate::services::drain::wait_for_write_propagation;
 pub use crate::services::lookup_changes::watch_registrations;
 pub use crate::services::node_methods::settled_membership;
+pub use crate::text::{MalformedText, decode_text};
 pub use crate::topics::node_methods::publish_with_receipt;
 pub use crate::topics::publish_receipt::PublishReceipt;
 

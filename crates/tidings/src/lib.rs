@@ -92,6 +92,7 @@ mod runtime;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
+mod text;
 pub mod transport;
 
 pub use tidings_core::{

@@ -138,7 +138,6 @@ impl FileParser<'_> {
 
     fn parse_document(self, text: &str) -> Result<(JsonObject, Warnings), DefinitionError> {
         let layout_fix = r#"write definitions as {"service": {...}} or {"services": [...]}"#;
-        let text = text.trim_start_matches('\u{feff}');
         // An empty file is valid HCL, and Consul accepts it in place of JSON too.
         let (document, mut warnings) = if self.is_hcl() || text.trim().is_empty() {
             hcl::to_json(text.trim_end())
@@ -465,7 +464,7 @@ mod tests {
 
     #[test]
     fn empty_file_loads_with_a_warning() {
-        for (file, text) in [("a.json", ""), ("a.hcl", "\u{feff} \r\n")] {
+        for (file, text) in [("a.json", ""), ("a.hcl", " \r\n")] {
             let warnings = parse_file(file, text).warnings;
             assert!(matches!(&warnings[..], [only] if only.contains("is empty")), "{warnings:?}");
         }

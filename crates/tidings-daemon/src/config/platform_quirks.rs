@@ -31,8 +31,6 @@ pub(super) fn is_kubernetes_service_variable(variable: &str) -> bool {
 mod tests {
     use serde_json::json;
 
-    use tidings_api::user_input::decode_text_file;
-
     use super::*;
 
     #[test]
@@ -43,26 +41,6 @@ mod tests {
         assert_eq!(trim_and_unquote_value(json!(["a:1 ", "'b:2'"])), json!(["a:1", "b:2"]));
         assert_eq!(trim_and_unquote_value(json!("it's")), json!("it's"));
         assert_eq!(trim_and_unquote_value(json!(5)), json!(5));
-    }
-
-    #[test]
-    fn decodes_utf8_and_utf16_files_and_rejects_other_encodings() {
-        let text = "name = \"é\"\n";
-        let encode_utf16 = |to_bytes: fn(u16) -> [u8; 2], byte_order_mark: [u8; 2]| -> Vec<u8> {
-            byte_order_mark.into_iter().chain(text.encode_utf16().flat_map(to_bytes)).collect()
-        };
-        for bytes in [
-            text.as_bytes().to_vec(),
-            encode_utf16(u16::to_le_bytes, [0xff, 0xfe]),
-            encode_utf16(u16::to_be_bytes, [0xfe, 0xff]),
-        ] {
-            assert_eq!(decode_text_file(bytes).as_deref(), Ok(text));
-        }
-        assert!(decode_text_file(b"a\0b\0".to_vec()).is_err_and(|error| error.contains("UTF-16")));
-        assert_eq!(
-            decode_text_file(b"a\n\xe9".to_vec()),
-            Err("line 2 is not valid UTF-8: save the file as UTF-8".to_owned())
-        );
     }
 
     #[test]

@@ -11,11 +11,13 @@ mod kv_path;
 use std::sync::{Arc, PoisonError};
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::extract::{Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+use tidings::internal::decode_text;
 use tidings::services::{Directory, Label, LookupState};
 use tidings_api::text_format::redact_url_secrets;
 use tidings_consul::{
@@ -88,6 +90,8 @@ impl ConsulApi {
             let request = request.map_err(request_error_response)?;
             return Ok(self.handle_kv_request(&method, &parts.uri, &request, &body).await);
         }
+        // Most routes ignore the body. The others parse it as JSON, which refuses malformed text.
+        let body = decode_text(&body).map(String::from).map_or(body, Bytes::from);
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(request_error_response)?
         {

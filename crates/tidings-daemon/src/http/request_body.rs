@@ -1,11 +1,13 @@
 //! Reads request bodies within a size limit, on every port.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
 use axum::extract::Request;
 use futures_util::StreamExt as _;
 use tidings::Value;
+use tidings::internal::decode_text;
 use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -32,6 +34,17 @@ pub(crate) async fn read_body_within(body: Body, max_bytes: usize) -> Option<Byt
 pub async fn read_body(body: Body) -> Result<Bytes, Problem> {
     let fix = || format!("send a complete body of at most {} bytes", Value::MAX_LEN);
     read_body_within(body, MAX_BODY_BYTES).await.ok_or_else(|| too_large(&fix()))
+}
+
+/// Returns the text of a `body` that is parsed. A value or a message is stored byte for byte instead.
+pub(super) fn decode_body(body: &[u8]) -> Result<Cow<'_, str>, Problem> {
+    decode_text(body).map_err(|error| {
+        Problem::new(
+            ProblemKind::BadRequest,
+            format!("invalid request body: {error}"),
+            "encode the body as UTF-8",
+        )
+    })
 }
 
 /// Applies the default limit to a request whose route ignores the body.

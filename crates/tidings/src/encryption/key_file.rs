@@ -102,6 +102,7 @@ mod file {
 
     use crate::disk::{fsync, permissions, secret_file};
     use crate::error::Error;
+    use crate::text::{MalformedText, decode_text};
 
     /// The maximum size of a key file, in bytes.
     const MAX_KEY_FILE_BYTES: u64 = 64 << 10;
@@ -140,7 +141,8 @@ mod file {
         if text.len() as u64 > MAX_KEY_FILE_BYTES {
             return Err(key_error(format!("the file is larger than {MAX_KEY_FILE_BYTES} bytes")));
         }
-        let text = decode_text(&text);
+        // A comment may have any encoding.
+        let text = decode_text(&text).unwrap_or_else(MalformedText::into_lossy_text);
         let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;
         if let Some(fix) = secret_file::permission_fix(path) {
             tracing::warn!(path = %path.display(), "other users can read the key file: {fix}");
@@ -149,17 +151,6 @@ mod file {
         let changed_at_ms =
             Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(modified_at_ms).unwrap_or(u64::MAX));
         Ok((keys, changed_at_ms))
-    }
-
-    /// Decodes UTF-8, or UTF-16 with a byte order mark, which is what PowerShell's `>` writes.
-    fn decode_text(bytes: &[u8]) -> String {
-        let decode_unit = match bytes {
-            [0xff, 0xfe, ..] => u16::from_le_bytes,
-            [0xfe, 0xff, ..] => u16::from_be_bytes,
-            _ => return String::from_utf8_lossy(bytes).into_owned(),
-        };
-        let units: Vec<_> = bytes[2..].as_chunks().0.iter().copied().map(decode_unit).collect();
-        String::from_utf16_lossy(&units)
     }
 
     /// Atomically replaces the file at `path` with `text`. After a crash, the file has either its old or its

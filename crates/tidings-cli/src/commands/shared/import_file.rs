@@ -25,12 +25,11 @@ pub(super) fn read(path: &Path) -> Result<SharedImportBody, String> {
     }
     let bytes = if path == Path::new("-") { read_limited(std::io::stdin()) } else { read_file(path) };
     let text = decode_text_file(bytes.map_err(|error| error.to_string())?)?;
-    let text = text.trim_start_matches('\u{feff}');
     let describe = |error| format!("it is not an export ({error})");
     if !text.trim_start().starts_with('[') {
-        return serde_json::from_str(text).map_err(describe);
+        return serde_json::from_str(&text).map_err(describe);
     }
-    let entries: Vec<ConsulEntry> = serde_json::from_str(text).map_err(describe)?;
+    let entries: Vec<ConsulEntry> = serde_json::from_str(&text).map_err(describe)?;
     let convert = |ConsulEntry { key, flags, value }| {
         let value = ValueBody::Base64(value);
         value.to_bytes().map_err(|_| format!("{key:?} needs base64 in `value`, as in Consul's exports"))?;

@@ -13,7 +13,7 @@ use tidings_api::likely_mistakes::describe_lookalike;
 use tidings_api::user_input::{parse_list, trim_and_unquote};
 
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::request_body::read_body;
+use crate::http::request_body::{decode_body, read_body};
 use crate::http::state::AppState;
 
 pub(crate) async fn join_cluster(
@@ -41,8 +41,7 @@ pub(crate) async fn join_cluster(
 
 /// Returns the addresses in a request body. As in the setting `seed`, commas also separate addresses.
 fn parse_targets(body: &[u8]) -> Result<Vec<String>, Problem> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let JoinRequestBody { addresses } = serde_json::from_slice(body).map_err(|error| {
+    let JoinRequestBody { addresses } = serde_json::from_str(&decode_body(body)?).map_err(|error| {
         let fix = r#"send JSON such as {"addresses": ["10.0.0.7:8434"]}"#;
         Problem::new(ProblemKind::BadRequest, format!("invalid request body: {error}"), fix)
     })?;

@@ -10,6 +10,7 @@ use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Member;
+use tidings::internal::{MalformedText, decode_text};
 use tidings_api::bodies::{self, KeyringBody};
 
 use crate::http::access_control::ConnectionKind;
@@ -58,7 +59,8 @@ pub(crate) async fn install_encryption_keys(
         let detail = format!("the request body is incomplete or larger than {MAX_KEY_FILE_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send the contents of a key file as the request body")
     })?;
-    state.node.install_keys(String::from_utf8_lossy(&bytes)).await?;
+    // A comment may have any encoding.
+    state.node.install_keys(decode_text(&bytes).unwrap_or_else(MalformedText::into_lossy_text)).await?;
     member_keyrings(&state).await.map(Json)
 }
 

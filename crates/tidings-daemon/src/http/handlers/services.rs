@@ -16,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer as _};
 use tidings::Error;
+use tidings::internal::decode_text;
 use tidings::services::{
     BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
     ServiceName, ZonePreference,
@@ -411,8 +412,7 @@ pub(crate) async fn register_instance(
         }
         return Ok(Json(body));
     }
-    let json = text.trim_start_matches('\u{feff}');
-    let definition = ServiceDefinition::from_json(json)?;
+    let definition = ServiceDefinition::from_json(&text)?;
     let mut local_instance = definition.into_instance(Some((service, id)), RegistrationSource::Api)?;
     local_instance.registration.zone =
         local_instance.registration.zone.or_else(|| state.default_zone.clone());
@@ -421,7 +421,7 @@ pub(crate) async fn register_instance(
     local_instance.registration.address =
         local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
     // The node's maintenance must not become the instance's own, which would outlast it.
-    if local_instance.is_in_maintenance() && echoes_node_maintenance(json) {
+    if local_instance.is_in_maintenance() && echoes_node_maintenance(&text) {
         let previous = state.registry.find_instance(&local_instance.service, &local_instance.id).await;
         local_instance.registration.health =
             previous.map_or(Health::Passing, |status| status.instance.registration.health);
@@ -550,7 +550,7 @@ impl AppState {
 
 /// Reads a request body of `on` or `off`, and returns whether it is `on`.
 pub(super) async fn read_maintenance_mode(body: Body) -> Result<bool, Problem> {
-    match read_text_body(body).await?.trim_start_matches('\u{feff}').trim().to_ascii_lowercase().as_str() {
+    match read_text_body(body).await?.trim().to_ascii_lowercase().as_str() {
         "on" | "true" => Ok(true),
         "off" | "false" => Ok(false),
         invalid => Err(InstanceDefinitionError::new(
@@ -572,8 +572,9 @@ async fn read_text_body(body: Body) -> Result<String, Problem> {
         let detail = format!("the request body is incomplete or larger than {MAX_BODY_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send a complete body that is within this limit")
     })?;
-    String::from_utf8(bytes.into()).map_err(|_| {
-        InstanceDefinitionError::new("the request body is not valid UTF-8", "encode the body as UTF-8").into()
+    decode_text(&bytes).map(String::from).map_err(|error| {
+        InstanceDefinitionError::new(format!("invalid request body: {error}"), "encode the body as UTF-8")
+            .into()
     })
 }
 

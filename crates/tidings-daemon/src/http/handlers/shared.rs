@@ -19,13 +19,12 @@ use tidings_api::bodies::shared_keys::{
     SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
 };
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
-use tidings_api::user_input::decode_text_file;
 
 use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::middleware::completeness::WARNING_HEADER;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::request_body::{read_body, read_body_within};
+use crate::http::request_body::{decode_body, read_body, read_body_within};
 use crate::http::state::AppState;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
@@ -200,10 +199,8 @@ async fn read_import(body: Body, max_bytes: usize) -> Result<Vec<(String, Value,
         let detail = format!("the import is incomplete or larger than {max_bytes} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "import fewer keys, or raise `max_bytes` on all nodes")
     })?;
-    let keys = decode_text_file(bytes.into()).and_then(|text| {
-        let import = serde_json::from_str::<SharedImportBody>(text.trim_start_matches('\u{feff}'));
-        import.map_err(|error| error.to_string())?.decode()
-    });
+    let import = serde_json::from_str::<SharedImportBody>(&decode_body(&bytes)?);
+    let keys = import.map_err(|error| error.to_string()).and_then(|import| import.decode());
     keys.map_err(|reason| {
         let fix = r#"send JSON such as {"keys": [{"key": "color", "value": "green"}]}"#;
         Problem::new(ProblemKind::BadRequest, format!("invalid import: {reason}"), fix)

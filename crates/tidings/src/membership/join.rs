@@ -183,7 +183,7 @@ impl Node {
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             self.send_command(Command::Run(Box::new(move |driver, now| {
-                driver.core.handle_join(now, address)
+                driver.core.handle_join(now, address);
             })))
             .await?;
             sleep(RESEND_INTERVAL).await;

@@ -132,7 +132,7 @@ impl Node {
         let build_command = |reply| {
             let (owner, request) = (owner.clone(), request.clone());
             Command::Run(Box::new(move |driver, now| {
-                driver.request_change(now, owner, request, timeout, reply)
+                driver.request_change(now, owner, request, timeout, reply);
             }))
         };
         self.retry_write_while_throttled(WRITE_RETRY_TIMEOUT.min(timeout), build_command).await

@@ -251,7 +251,7 @@ impl Prober {
             }
             (Body::NameQueryResponse(_), ProbeKind::IdentifyNode) => {}
             (Body::NameQueryResponse(_), ProbeKind::IdentifyNodeInPlaintext) => {
-                target.is_plaintext_only = true
+                target.is_plaintext_only = true;
             }
             (Body::ConnectivityResponse(response), ProbeKind::CheckDatagramSize(len)) => {
                 target.largest_answered_probe_bytes = target.largest_answered_probe_bytes.max(len);

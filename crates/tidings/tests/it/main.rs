@@ -3,7 +3,6 @@
 
 mod cluster;
 mod example_programs;
-mod face;
 mod pubsub;
 mod rate_limit;
 mod readers;

@@ -1,7 +1,7 @@
 //! Fuzzes the handling of unencrypted datagrams, sent by an unknown address and by a known peer.
 
-use tidings_core::wire::Reader;
-use tidings_core::{Envelope, MessageCodec, Mode};
+use tidings_core::internal::{Body, DeltaBatch, MessageParts, Reader};
+use tidings_core::{Message, MessageCodec, Mode};
 
 use crate::node_harness::{CLUSTER_NAME, NodeHarness, PEER_ADDRESS, UNKNOWN_ADDRESS};
 
@@ -16,10 +16,10 @@ pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     let codec = MessageCodec::new(CLUSTER_NAME);
     let mut bytes = bytes.to_vec();
     codec.update_checksum(&mut bytes);
-    let Ok(message) = codec.decode_envelope(&bytes, 0) else { return false };
-    let reencoded = codec.encode_envelope(&message);
+    let Ok(message) = codec.decode(&bytes, 0) else { return false };
+    let reencoded = codec.encode(&message);
     assert!(reencoded.len() <= bytes.len(), "the message grows when encoded again: {message:?}");
-    assert_eq!(codec.decode_envelope(&reencoded, 0).as_ref(), Ok(&message));
+    assert_eq!(codec.decode(&reencoded, 0).as_ref(), Ok(&message));
 
     let mode = [Mode::PushPull, Mode::Push, Mode::Pull][crc32fast::hash(&bytes) as usize % 3];
     let mut harness = NodeHarness::new(mode);
@@ -34,10 +34,9 @@ pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     harness.run_timers(2);
     // Delivering the message as the response to an open exchange reaches the code that unsolicited responses
     // don't.
-    let mut response = message.clone();
-    response.message.exchange = harness.latest_peer_exchange_id();
+    let response = Message::new(message.sender(), harness.latest_peer_exchange_id(), message.body().clone());
     harness.deliver_datagram(PEER_ADDRESS, bytes.len(), response);
-    if message.health_notice.is_some() && matches!(message.message.body, tidings_core::Body::Ack2(_)) {
+    if matches!(message.body(), Body::HealthNotice(_)) {
         let solicited = with_echo(&codec, &message, harness.peer_token);
         harness.deliver_datagram(PEER_ADDRESS, bytes.len(), solicited.clone());
         harness.deliver_datagram(PEER_ADDRESS, bytes.len(), solicited);
@@ -48,14 +47,15 @@ pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     true
 }
 
-/// Returns `envelope` with a health notice that echoes `token`, which the fuzzer could not guess.
-fn with_echo(codec: &MessageCodec, envelope: &Envelope, token: u32) -> Envelope {
-    let mut bytes = codec.encode_envelope(envelope);
-    let tag_offset = codec.encode(&envelope.message).len();
+/// Returns `message` with a health notice that echoes `token`, which the fuzzer could not guess.
+fn with_echo(codec: &MessageCodec, message: &Message, token: u32) -> Message {
+    let mut bytes = codec.encode(message);
+    let empty_ack2 = Message::new(message.sender(), message.exchange(), Body::Ack2(DeltaBatch::default()));
+    let tag_offset = codec.encode(&empty_ack2).len();
     let notice =
         Reader::new(&bytes[tag_offset + 1..]).read_length_prefixed().expect("the notice is the last section");
     let echo_offset = bytes.len() - notice.len();
     bytes[echo_offset..echo_offset + 4].copy_from_slice(&token.to_be_bytes());
     codec.update_checksum(&mut bytes);
-    codec.decode_envelope(&bytes, 0).expect("any echo is valid")
+    codec.decode(&bytes, 0).expect("any echo is valid")
 }

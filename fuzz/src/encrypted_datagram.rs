@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::encode_bare;
-use tidings_core::{Body, DeltaBatch, MessageCodec, Moment};
+use tidings_core::internal::{Body, DeltaBatch};
+use tidings_core::{MessageCodec, Moment, encode_bare};
 use tidings_encryption::{DatagramCipher, Key, Keyring, MAGIC};
 
 use crate::node_harness::{CLUSTER_NAME, ipv4_address, message_from_peer};

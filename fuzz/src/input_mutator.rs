@@ -3,8 +3,8 @@
 //! Most mutations keep the length prefixes of frames and sections valid, so that the input gets past the
 //! outer parser and reaches the code behind it.
 
-use tidings_core::Rng;
-use tidings_core::wire::{FrameDecoder, Reader, Writer, frame};
+use tidings_core::internal::{Reader, Writer};
+use tidings_core::{FrameDecoder, Rng, frame};
 
 /// The structure of a fuzz input, as far as the mutator must know it to produce inputs that still parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

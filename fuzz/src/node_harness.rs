@@ -7,12 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{
-    Ack, Body, Config, DeathCertificate, Delta, DeltaSpan, DigestEntry, Envelope, Generation, Gossiper,
-    Heartbeat, HeartbeatState, Identity, Introduction, Key, Lifetime, Message, MessageCodec, MessageSource,
-    Mode, Moment, NameHolder, NetworkAction, NodeName, Request, RequestPolicy, Sender, StreamId, Summary,
-    Time, Value, Version, WallClock,
-};
+use tidings_core::internal::{Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, NameHolder, Sender, Summary};
+use tidings_core::{Config, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message, MessageCodec, MessageSource, Mode, Moment, NodeName, Request, RequestPolicy, StreamId, Time, Transmit, Value, Version, WallClock};
 
 /// The cluster name used in the golden messages (reference encodings of the wire format), which form the
 /// fuzzer's seed corpus.
@@ -112,7 +108,8 @@ impl NodeHarness {
             .map(new_member_delta)
             .into();
         let deltas = [deltas, vec![death_certificate_delta("dora")]].concat();
-        let batch = tidings_core::DeltaBatch { deltas, ..tidings_core::DeltaBatch::default() };
+        let batch =
+            tidings_core::internal::DeltaBatch { deltas, ..tidings_core::internal::DeltaBatch::default() };
         self.deliver_datagram(PEER_ADDRESS, 1_200, message_from_peer(0, Body::Ack2(batch)));
         for _ in 0..8 {
             self.fire_next_timer();
@@ -144,6 +141,7 @@ impl NodeHarness {
             newcomer: None,
             outdated: Vec::new(),
             accepts_watch: false,
+            health_notice: None,
         }));
     }
 
@@ -161,19 +159,14 @@ impl NodeHarness {
 
     /// Delivers `message` as a datagram of `len` bytes from the address `from`, and returns what the node
     /// sent in response.
-    pub(crate) fn deliver_datagram(
-        &mut self,
-        from: SocketAddr,
-        len: usize,
-        message: impl Into<Envelope>,
-    ) -> NodeOutput {
-        let _ = self.node.handle_envelope(self.now, MessageSource::Datagram { from, len }, message.into());
+    pub(crate) fn deliver_datagram(&mut self, from: SocketAddr, len: usize, message: Message) -> NodeOutput {
+        let _ = self.node.handle_message(self.now, MessageSource::Datagram { from, len }, message);
         self.drain_output()
     }
 
     /// Delivers `message` as a frame of `len` bytes on `stream`, and lets the node write its whole response.
-    pub(crate) fn deliver_on_stream(&mut self, stream: StreamId, len: usize, message: impl Into<Envelope>) {
-        let _ = self.node.handle_envelope(self.now, MessageSource::Stream { stream, len }, message.into());
+    pub(crate) fn deliver_on_stream(&mut self, stream: StreamId, len: usize, message: Message) {
+        let _ = self.node.handle_message(self.now, MessageSource::Stream { stream, len }, message);
         let mut output = self.drain_output();
         // The bound detects a response that never ends.
         for _ in 0..1_000 {
@@ -217,30 +210,30 @@ impl NodeHarness {
     /// decodable and within its size limit.
     fn drain_output(&mut self) -> NodeOutput {
         let mut output = NodeOutput::default();
-        while let Some(action) = self.node.poll_network_action() {
+        while let Some(action) = self.node.poll_transmit() {
             match action {
-                NetworkAction::Datagram { to, envelope } => {
-                    let len = self.checked_encoded_len(&envelope, self.node.config().datagram);
+                Transmit::Datagram { to, message } => {
+                    let len = self.checked_encoded_len(&message, self.node.config().datagram);
                     *output.datagram_bytes.entry(to).or_default() += len;
-                    if matches!(envelope.message.body, Body::Syn(_) | Body::NameQuery(_)) {
-                        self.latest_exchange_ids.insert(to, envelope.message.exchange);
-                    } else if to == PEER_ADDRESS && envelope.health_notice.is_some() {
-                        self.peer_token = envelope.message.exchange;
+                    if matches!(message.body, Body::Syn(_) | Body::NameQuery(_)) {
+                        self.latest_exchange_ids.insert(to, message.exchange);
+                    } else if to == PEER_ADDRESS && message.body().health_notice().is_some() {
+                        self.peer_token = message.exchange;
                     }
                 }
-                NetworkAction::Open { stream, .. } => self.opened_stream = Some(stream),
-                NetworkAction::Frame { stream, envelope } => {
-                    self.checked_encoded_len(&envelope, self.node.config().max_stream_message_len());
+                Transmit::Open { stream, .. } => self.opened_stream = Some(stream),
+                Transmit::Frame { stream, message } => {
+                    self.checked_encoded_len(&message, self.node.config().max_stream_message_len());
                     output.streams_with_unconfirmed_frames.push(stream);
                 }
-                NetworkAction::Close { stream } => {
+                Transmit::Close { stream } => {
                     output.streams_with_unconfirmed_frames.retain(|written| *written != stream);
                 }
             }
         }
         while self.node.poll_event().is_some() {}
         while self.node.poll_lookup_change().is_some() {}
-        while let Some(persist) = self.node.poll_persist() {
+        while let Some(persist) = self.node.poll_save(0) {
             self.node.handle_persisted(self.now, persist.mark);
         }
         output
@@ -248,12 +241,11 @@ impl NodeHarness {
 
     /// Returns the encoded length of `message`. Panics if it exceeds `max_bytes`, or if the message does not
     /// round-trip.
-    fn checked_encoded_len(&self, message: &Envelope, max_bytes: usize) -> usize {
-        let bytes = self.codec.encode_envelope(message);
+    fn checked_encoded_len(&self, message: &Message, max_bytes: usize) -> usize {
+        let bytes = self.codec.encode(message);
         assert!(bytes.len() <= max_bytes, "{} bytes, and {max_bytes} are allowed: {message:?}", bytes.len());
         // The bytes are compared instead of the messages, because encoding rounds ages to milliseconds.
-        let reencoded =
-            self.codec.decode_envelope(&bytes, max_bytes).map(|message| self.codec.encode_envelope(&message));
+        let reencoded = self.codec.decode(&bytes, max_bytes).map(|message| self.codec.encode(&message));
         assert_eq!(
             reencoded.as_ref(),
             Ok(&bytes),
@@ -279,11 +271,11 @@ impl NodeHarness {
 /// Builds a message from the simulated peer at [`PEER_ADDRESS`].
 pub(crate) fn message_from_peer(exchange: u32, body: Body) -> Message {
     let heartbeat_state = HeartbeatState { generation: PEER_GENERATION, heartbeat: Heartbeat(100) };
-    Message {
-        sender: Sender { id: node_name("carl").id(), head: heartbeat_state, max: Version(1) },
+    Message::new(
+        Sender { id: node_name("carl").id(), head: heartbeat_state, max: Version(1) },
         exchange,
         body,
-    }
+    )
 }
 
 /// Builds a digest entry for `owner` with a version far above the one that the node under test has.

@@ -4,11 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use tidings_core::wire::frame;
-use tidings_core::{
-    Body, DeltaBatch, DigestEntry, Entry, Envelope, Fetch, Generation, Key, MessageCodec, NodeName,
-    SavedChanges, SavedState, Value, Version, WallClock,
-};
+use tidings_core::internal::{Body, DeltaBatch, DigestEntry, Fetch, MessageParts, TransferRequest};
+use tidings_core::{Entry, Generation, Key, Message, MessageCodec, NodeName, SavedChanges, SavedState, Value, Version, WallClock, frame};
 
 use crate::encrypted_datagram::opcode;
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
@@ -80,16 +77,19 @@ fn stream_seeds() -> io::Result<Vec<(String, Vec<u8>)>> {
 /// Returns the frames of a FETCH that accepts compression, and of a compressed response.
 fn compressed_transfer() -> [Vec<u8>; 2] {
     let own_id = NodeName::new("me").expect("the name is valid").id();
-    let fetch = Fetch { lines: vec![DigestEntry::unknown(own_id)], window: None };
-    let mut request = Envelope::from(message_from_peer(0, Body::Fetch(fetch)));
-    request.accepts_compression = true;
+    let fetch = Fetch {
+        digest_entries: vec![DigestEntry::unknown(own_id)],
+        window: None,
+        accepts_compression: true,
+        transfer: TransferRequest::default(),
+    };
+    let request = message_from_peer(0, Body::Fetch(fetch));
 
     let mut delta = new_member_delta(("eve", ipv4_address(9)));
     delta.entries[0].1.value = Some(Value::from("compressible ".repeat(40)));
     let batch = DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() };
-    let mut response = Envelope::from(message_from_peer(0, Body::Ack2(batch)));
-    response.is_compressed = true;
-    [request, response].map(|envelope| frame(&MessageCodec::new(CLUSTER_NAME).encode_envelope(&envelope)))
+    let response = message_from_peer(0, Body::Ack2(batch)).compressed();
+    [request, response].map(|message| frame(&MessageCodec::new(CLUSTER_NAME).encode(&message)))
 }
 
 /// Returns seed inputs in the formats of an agent's data files: an incremental change to a node's saved

@@ -1,8 +1,6 @@
 //! Fuzzes the parsers for the files in the data directory, and starts a node from each state that parses.
 
-use tidings_core::{
-    Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavedState, Time, Value, WallClock,
-};
+use tidings_core::{Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavePayload, SaveRequest, SavedState, Time, Value, WallClock};
 
 use crate::format;
 use crate::node_harness::{CLUSTER_NAME, LOCAL_ADDRESS, PEER_ADDRESS};
@@ -77,22 +75,21 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
     let _ = node.snapshot(now.moment);
     node.leave(now);
     assert_saved_states_round_trip(&mut node, now, name);
-    while node.poll_network_action().is_some() {}
+    while node.poll_transmit().is_some() {}
     while node.poll_event().is_some() {}
 }
 
 /// Completes every pending save of `node`, and asserts that the saved state round-trips through the file
 /// format.
 fn assert_saved_states_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
-    while let Some(persist) = node.poll_persist() {
-        let slot = format::encode_state_slot(7, &format::encode_state(name, &persist.saved));
+    while let Some(SaveRequest { mark, what: SavePayload::Whole(saved) }) = node.poll_save(0) {
+        let slot = format::encode_state_slot(7, &format::encode_state(name, &saved));
         let decoded = format::decode_state_slot(&slot).and_then(|(_, content)| format::decode_state(content));
         // The time of the save only matters, and is only stored, if an entry has a TTL.
-        let has_expiring_entry =
-            persist.saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
-        let wall_clock = if has_expiring_entry { persist.saved.wall } else { WallClock::default() };
-        let saved = SavedState { wall: wall_clock, ..persist.saved };
+        let has_expiring_entry = saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
+        let wall_clock = if has_expiring_entry { saved.wall } else { WallClock::default() };
+        let saved = SavedState { wall: wall_clock, ..saved };
         assert_eq!(decoded, Some((name.clone(), saved)), "the saved state does not round-trip");
-        node.handle_persisted(now, persist.mark);
+        node.handle_persisted(now, mark);
     }
 }

@@ -1,8 +1,7 @@
 //! Fuzzes unencrypted streams: one that an unknown peer opened, and one that the node opened to fetch missing
 //! state.
 
-use tidings_core::wire::{FrameDecoder, WireError};
-use tidings_core::{Envelope, MessageCodec, Mode, StreamEnd, StreamId};
+use tidings_core::{FrameDecoder, Message, MessageCodec, Mode, StreamEnd, StreamId, WireError};
 
 use crate::node_harness::{CLUSTER_NAME, NodeHarness, far_ahead_digest_entry};
 
@@ -31,7 +30,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> bool {
     let mut messages = Vec::new();
     for mut frame in frames {
         codec.update_checksum(&mut frame);
-        match codec.decode_envelope(&frame, MAX_MESSAGE_LEN) {
+        match codec.decode(&frame, MAX_MESSAGE_LEN) {
             Ok(message) => messages.push((frame.len(), message)),
             Err(_) => break,
         }
@@ -52,7 +51,7 @@ pub fn fuzz_stream(bytes: &[u8]) -> bool {
 fn deliver_messages(
     harness: &mut NodeHarness,
     stream: StreamId,
-    messages: &[(usize, Envelope)],
+    messages: &[(usize, Message)],
     is_broken: bool,
 ) {
     for (len, message) in messages {

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Envelope, Gossiper, MessageCodec, MessageSource, Moment, NetworkAction, StreamEnd, StreamId, Time,
-};
+use tidings_core::internal::{Body};
+use tidings_core::{Message, Gossiper, MessageCodec, MessageSource, Moment, Transmit, StreamEnd, StreamId, Time};
 
 use crate::cpu_time::measure_cpu_time;
 use crate::synthetic_data;
@@ -145,7 +144,7 @@ impl DirectlyLinkedNodes {
         loop {
             for (&number, node) in &mut self.nodes {
                 while node.poll_event().is_some() || node.poll_topic_update().is_some() {}
-                while let Some(transmit) = node.poll_network_action() {
+                while let Some(transmit) = node.poll_transmit() {
                     in_flight.push_back((number, transmit));
                 }
             }
@@ -154,11 +153,11 @@ impl DirectlyLinkedNodes {
         }
     }
 
-    fn route_transmit(&mut self, from: usize, transmit: NetworkAction) {
+    fn route_transmit(&mut self, from: usize, transmit: Transmit) {
         let now = self.now;
         match transmit {
-            NetworkAction::Datagram { to, envelope } => self.send_datagram(from, to, envelope),
-            NetworkAction::Open { stream, to } => {
+            Transmit::Datagram { to, message } => self.send_datagram(from, to, message),
+            Transmit::Open { stream, to } => {
                 let accepted = self
                     .stream_target_node(from, to)
                     .and_then(|to| Some((to, self.node_mut(to).handle_stream(now)?)));
@@ -170,16 +169,16 @@ impl DirectlyLinkedNodes {
                     None => self.node_mut(from).handle_stream_closed(now, stream, StreamEnd::Refused),
                 }
             }
-            NetworkAction::Frame { stream, envelope } => {
+            Transmit::Frame { stream, message } => {
                 let Some(&(to, remote_stream)) = self.opposite_stream_ends.get(&(from, stream)) else {
                     return;
                 };
-                let bytes = self.codec.encode_envelope(&envelope);
+                let bytes = self.codec.encode(&message);
                 self.total_bytes += bytes.len() as u64;
                 self.deliver(to, &bytes, MessageSource::Stream { stream: remote_stream, len: bytes.len() });
                 self.node_mut(from).handle_stream_written(now, stream);
             }
-            NetworkAction::Close { stream } => {
+            Transmit::Close { stream } => {
                 if let Some((to, remote_stream)) = self.opposite_stream_ends.remove(&(from, stream)) {
                     self.opposite_stream_ends.remove(&(to, remote_stream));
                     self.node_mut(to).handle_stream_closed(now, remote_stream, StreamEnd::Broken);
@@ -188,18 +187,18 @@ impl DirectlyLinkedNodes {
         }
     }
 
-    fn send_datagram(&mut self, from: usize, to: SocketAddr, mut envelope: Envelope) {
-        let is_syn = matches!(envelope.message.body, Body::Syn(_));
+    fn send_datagram(&mut self, from: usize, to: SocketAddr, mut message: Message) {
+        let is_syn = matches!(message.body, Body::Syn(_));
         let (apparent_sender, to) = match (&mut self.impersonation, synthetic_data::node_index_at(to)) {
             (Some(impersonation), Some(to)) => {
-                impersonation.rewrite_sender(from, to, is_syn, &mut envelope.message)
+                impersonation.rewrite_sender(from, to, is_syn, &mut message)
             }
             (_, to) => (from, to.unwrap_or(usize::MAX)),
         };
         if !self.nodes.contains_key(&to) {
             return;
         }
-        let bytes = self.codec.encode_envelope(&envelope);
+        let bytes = self.codec.encode(&message);
         self.exchange_count += u64::from(is_syn);
         self.total_bytes += bytes.len() as u64;
         self.deliver(
@@ -212,9 +211,9 @@ impl DirectlyLinkedNodes {
     fn deliver(&mut self, to: usize, bytes: &[u8], source: MessageSource) {
         let now = self.now;
         let max_len = self.node_mut(to).config().max_stream_message_len();
-        let envelope = self.codec.decode_envelope(bytes, max_len).expect("an encoded message decodes");
+        let message = self.codec.decode(bytes, max_len).expect("an encoded message decodes");
         // The node counts the messages that it rejects, so the error is not needed here.
-        let _ = self.node_mut(to).handle_envelope(now, source, envelope);
+        let _ = self.node_mut(to).handle_message(now, source, message);
     }
 
     /// Returns the number of the node that accepts a stream from node `from` to `address`, or `None` if no

@@ -43,7 +43,7 @@ impl MemberImpersonation {
             self.impersonated_members[from] = 2 + self.rng.random_below(self.member_ids.len() - 2);
         }
         let apparent_sender = self.impersonated_members[from];
-        message.sender.id = self.member_ids[apparent_sender];
+        message.sender_mut().id = self.member_ids[apparent_sender];
         (apparent_sender, receiver)
     }
 }

@@ -4,11 +4,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Config, Delta, DeltaBatch, DeltaSpan, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Identity, Introduction, Key, Message, MessageCodec, Moment, NodeId, NodeName, PreloadedMembers, Sender,
-    Time, Value, Version, VersionedValue, WallClock,
-};
+use tidings_core::internal::{Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, PreloadedMembers, Sender};
+use tidings_core::{Config, Entry, Generation, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec, Moment, NodeId, NodeName, Time, Value, Version, VersionedValue, WallClock};
 
 use crate::synthetic_data;
 
@@ -59,7 +56,7 @@ impl PrebuiltCluster {
         let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
         let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
         let sender = Sender { id: NodeId(0), head: heartbeat_state, max: Version(0) };
-        MessageCodec::new("bench").encode(&Message { sender, exchange: 0, body }).len()
+        MessageCodec::new("bench").encode(&Message::new(sender, 0, body)).len()
     }
 }
 

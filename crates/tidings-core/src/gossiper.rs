@@ -46,7 +46,6 @@ use crate::state::outbox::Outbox;
 use crate::state::owner::SavedState;
 use crate::state::owner::local_state::LocalState;
 use crate::types::config::Config;
-use crate::types::config::extended::ExtendedConfig;
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::rng::Rng;
 use crate::types::time::Time;
@@ -75,7 +74,7 @@ pub struct Identity {
 ///
 /// | Group | Purpose | Start with |
 /// |---|---|---|
-/// | [Driving the state machine](#driving-the-state-machine) | Create a node, pass it input and drain its output. | [`new`](Self::new), [`handle_envelope`](Self::handle_envelope), [`poll_network_action`](Self::poll_network_action) |
+/// | [Driving the state machine](#driving-the-state-machine) | Create a node, pass it input and drain its output. | [`new`](Self::new), [`handle_message`](Self::handle_message), [`poll_transmit`](Self::poll_transmit) |
 /// | [Writing keys](#writing-keys) | Change this node's own keys. | [`set`](Self::set), [`delete`](Self::delete) |
 /// | [Reading state](#reading-state) | Read the local copy of any node's keys. | [`value`](Self::value), [`snapshot`](Self::snapshot) |
 /// | [Membership](#membership) | List nodes, join, leave and remove nodes. | [`members`](Self::members), [`leave`](Self::leave) |
@@ -85,11 +84,10 @@ pub struct Identity {
 /// | [Queries](#queries) | Ask all nodes a question and collect the replies. | [`query`](Self::query) |
 /// | [Shared keys](#shared-keys) | Read and write keys that belong to the cluster. | [`enable_shared_keys`](Self::enable_shared_keys), [`write_shared`](Self::write_shared) |
 /// | [Node descriptions](#node-descriptions) | Share metadata about each node. | [`describe`](Self::describe) |
-/// | [Persistence](#persistence) | Save state to disk, if [`Config::durable`] is set. | [`poll_persist`](Self::poll_persist) |
+/// | [Persistence](#persistence) | Save state to disk, if [`Config::durable`] is set. | [`poll_save`](Self::poll_save) |
 /// | [Streams and addresses](#streams-and-addresses) | Report stream activity and network changes. | [`handle_stream`](Self::handle_stream) |
 /// | [Crash watch](#crash-watch) | Detect dead processes at once, if [`Config::crash_watch`] is set. | [`poll_port_check`](Self::poll_port_check) |
 /// | [Diagnostics](#diagnostics) | Feed metrics and status pages. | [`lag`](Self::lag), [`drop_counts`](Self::drop_counts) |
-/// | [Hooks for simulators](#hooks-for-simulators) | Inspect internals and start large clusters quickly. | [`warm_start`](Self::warm_start) |
 ///
 /// # Example
 ///
@@ -108,7 +106,6 @@ pub struct Identity {
 #[derive(Debug)]
 pub struct Gossiper {
     config: Config,
-    extended_config: ExtendedConfig,
     rng: Rng,
     cluster: Cluster,
     local: LocalState,

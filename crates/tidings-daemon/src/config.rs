@@ -13,7 +13,7 @@ use tidings::config::{Mode, RumorSpread, TopicOverflow};
 use tidings::diagnostics::Encryption;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
-use tidings_core::{Config, ExtendedConfig};
+use tidings_core::Config;
 
 use crate::config::token_scope::TokenScope;
 use crate::log::LogFormat;
@@ -199,7 +199,7 @@ impl Default for AgentConfig {
             fanout: core_defaults.fanout,
             rumor_spread: core_defaults.mongering,
             write_batch_delay: core_defaults.hold,
-            push_datagrams_per_second: ExtendedConfig::default().push_datagrams,
+            push_datagrams_per_second: core_defaults.push_datagrams,
             rumor_datagrams_per_second: core_defaults.rumor_datagrams,
             rumor_bytes_per_second: core_defaults.rumor_bytes,
             topic_retention: core_defaults.retention,

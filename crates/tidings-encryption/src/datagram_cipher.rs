@@ -768,7 +768,7 @@ mod tests {
     #[test]
     fn plaintext_accepting_node_reaches_encrypting_and_plaintext_peers() {
         let codec = MessageCodec::new("test");
-        let unframed = tidings_core::wire::encode_bare(&sample_gossip_message());
+        let unframed = tidings_core::encode_bare(&sample_gossip_message());
         let mut nodes = [new_cipher(1, &[7]), new_cipher(2, &[7])];
         for node in &mut nodes {
             node.set_accept_plaintext(true);
@@ -808,13 +808,12 @@ mod tests {
     }
 
     fn sample_gossip_message() -> tidings_core::Message {
-        use tidings_core::{
-            Body, Generation, Heartbeat, HeartbeatState, Message, NodeId, ProcessId, Sender, Version,
-        };
+        use tidings_core::internal::{Body, HeartbeatState, MessageParts, ProcessId, Sender};
+        use tidings_core::{Generation, Heartbeat, Message, NodeId, Version};
 
         let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
         let sender = Sender { id: NodeId(1), heartbeat: heartbeat_state, max: Version(1) };
-        Message { sender, exchange: 7, body: Body::NameQuery(ProcessId(7)) }
+        Message::new(sender, 7, Body::NameQuery(ProcessId(7)))
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub use datagram_cipher::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher, KeyHint};
 pub use keyring::{Fingerprint, Key, KeyError, Keyring, KeyringError};
 pub use stream_cipher::StreamCipher;
 
-use tidings_core::wire::WireError;
+use tidings_core::WireError;
 
 /// The reason why a received datagram or stream was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -73,7 +73,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use tidings_core::{HeartbeatState, Key, Lifetime, Moment, NodeId, NodeName, Value, Version};
+use tidings_core::internal::HeartbeatState;
+use tidings_core::{Key, Lifetime, Moment, NodeId, NodeName, Value, Version};
 
 use crate::sim_node::{NodeIndex, SimNode};
 pub use allowances::ALLOWANCE_PREFIX;

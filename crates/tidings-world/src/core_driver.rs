@@ -5,9 +5,10 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare_envelope, encode_bare_envelope};
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
-    Envelope, Gossiper, Identity, MessageSource, Moment, NetworkAction, SavePayload, SaveRequest, Time,
+    BARE_SAVED_BYTES, Gossiper, Identity, Message, MessageSource, Moment, SavePayload, SaveRequest, Time,
+    Transmit, decode_bare, encode_bare,
 };
 use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, DatagramCipher};
 
@@ -50,13 +51,11 @@ impl Simulation {
         let identity = Identity { name: node.name.clone(), address, saved };
         let time = node.local_time(now);
         let is_legacy = self.legacy_nodes.contains(&node_index);
-        let mut extended_config = node.extended_config.clone();
         if is_legacy {
-            extended_config.compression = false;
-            extended_config.health_notices = false;
+            config.compression = false;
+            config.health_notices = false;
         }
-        let mut core = Gossiper::with_extended_config(config, extended_config, identity, rng_seed, time)
-            .expect("the configuration is valid");
+        let mut core = Gossiper::new(config, identity, rng_seed, time).expect("the configuration is valid");
         core.set_interner(self.node_record_interner.clone());
         if self.has_shared_keys && !is_legacy {
             core.enable_shared_keys(time, Some(node.shared_disk.load()));
@@ -172,12 +171,12 @@ impl Simulation {
             return;
         }
         let Some(encryption) = &mut node.datagram_cipher else {
-            match node.codec.decode_envelope(&bytes, 0) {
-                Ok(envelope) => {
+            match node.codec.decode(&bytes, 0) {
+                Ok(message) => {
                     self.deliver_message(
                         node_index,
                         MessageSource::Datagram { from, len: bytes.len() },
-                        envelope,
+                        message,
                     );
                 }
                 Err(_) => self.traffic_counts.refused += 1,
@@ -186,14 +185,14 @@ impl Simulation {
         };
         let received = encryption.receive(self.now, from, &bytes);
         self.flush_encrypted_datagrams(node_index);
-        match received.map(|plaintext| {
-            plaintext.map(|plaintext| (decode_bare_envelope(&plaintext, 0), plaintext.len()))
-        }) {
-            Ok(Some((Ok(envelope), len))) => {
+        match received
+            .map(|plaintext| plaintext.map(|plaintext| (decode_bare(&plaintext, 0), plaintext.len())))
+        {
+            Ok(Some((Ok(message), len))) => {
                 self.deliver_message(
                     node_index,
                     MessageSource::Datagram { from, len: len + BARE_SAVED_BYTES },
-                    envelope,
+                    message,
                 );
             }
             Ok(None) => {}
@@ -201,20 +200,15 @@ impl Simulation {
         }
     }
 
-    pub(crate) fn deliver_message(
-        &mut self,
-        node_index: NodeIndex,
-        source: MessageSource,
-        envelope: Envelope,
-    ) {
+    pub(crate) fn deliver_message(&mut self, node_index: NodeIndex, source: MessageSource, message: Message) {
         if let Some(checker) = &mut self.checker {
-            checker.on_message_received(self.now, node_index, &envelope.message);
-            checker.record_join_ack_received(self.now, node_index, &envelope.message);
+            checker.on_message_received(self.now, node_index, &message);
+            checker.record_join_ack_received(self.now, node_index, &message);
         }
         self.with_observer(|observer, sim| {
-            observer.is_handling_rumor = sim.core(node_index).is_rumor_delivery(&envelope.message);
+            observer.is_handling_rumor = sim.core(node_index).is_rumor_delivery(&message);
         });
-        let result = self.drive_core(node_index, |core, now| core.handle_envelope(now, source, envelope));
+        let result = self.drive_core(node_index, |core, now| core.handle_message(now, source, message));
         self.with_observer(|observer, _| observer.is_handling_rumor = false);
         self.traffic_counts.refused += u64::from(result.is_err());
     }
@@ -267,12 +261,12 @@ impl Simulation {
             self.schedule_event(now + SimNode::SAVE_DURATION, node_index, event);
         }
         let mut transmit_count = 0_u32;
-        while let Some(action) = self.nodes[node_index.0].core_mut().and_then(Gossiper::poll_network_action) {
+        while let Some(action) = self.nodes[node_index.0].core_mut().and_then(Gossiper::poll_transmit) {
             match action {
-                NetworkAction::Datagram { to, envelope } => self.send_datagram(node_index, to, &envelope),
-                NetworkAction::Open { stream, to } => self.open_stream(node_index, stream, to),
-                NetworkAction::Frame { stream, envelope } => self.send_frame(node_index, stream, &envelope),
-                NetworkAction::Close { stream } => self.close_stream(node_index, stream),
+                Transmit::Datagram { to, message } => self.send_datagram(node_index, to, &message),
+                Transmit::Open { stream, to } => self.open_stream(node_index, stream, to),
+                Transmit::Frame { stream, message } => self.send_frame(node_index, stream, &message),
+                Transmit::Close { stream } => self.close_stream(node_index, stream),
             }
             transmit_count += 1;
             if transmit_count == MAX_TRANSMITS_PER_STEP {
@@ -327,10 +321,9 @@ impl Simulation {
         }
     }
 
-    fn send_datagram(&mut self, from: NodeIndex, to: SocketAddr, envelope: &Envelope) {
-        let message = &envelope.message;
+    fn send_datagram(&mut self, from: NodeIndex, to: SocketAddr, message: &Message) {
         let node = &self.nodes[from.0];
-        let bytes = node.codec.encode_envelope(envelope);
+        let bytes = node.codec.encode(message);
         if let Some(checker) = &mut self.checker {
             checker.on_datagram_sent(self.now, from, node, message, bytes.len());
             checker.record_join_message_sent(from, node, message);
@@ -342,7 +335,7 @@ impl Simulation {
         match &mut self.nodes[from.0].datagram_cipher {
             None => self.route_datagram(from, to, bytes, message_type_name(message)),
             Some(encryption) => {
-                encryption.send(self.now, to, encode_bare_envelope(envelope));
+                encryption.send(self.now, to, encode_bare(message));
                 self.flush_encrypted_datagrams(from);
             }
         }

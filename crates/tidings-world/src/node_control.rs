@@ -45,7 +45,6 @@ impl Simulation {
                 node_index.address()
             },
             config,
-            extended_config: self.extended_config.clone(),
             advertised_address: None,
             received_bytes: 0,
             seeds: seeds.to_vec(),

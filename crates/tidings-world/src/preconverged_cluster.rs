@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Config, Delta, DeltaBatch, DeltaSpan, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Introduction, Message, MessageCodec, NodeId, Sender, Version,
+use tidings_core::internal::{
+    Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, MessageParts, Sender, SimulatorHooks,
 };
+use tidings_core::{Config, Generation, Gossiper, Heartbeat, Message, MessageCodec, NodeId, Version};
 
 use crate::sim_node::NodeIndex;
 use crate::simulation::Simulation;
@@ -39,7 +39,7 @@ impl Simulation {
             node_indices.iter().map(|&node_index| self.delta_introducing_node(node_index)).collect();
         let codec = MessageCodec::new(&config.cluster);
         for (batch_index, batch) in introductions.chunks(INTRODUCTIONS_PER_MESSAGE).enumerate() {
-            let bytes = codec.encode_envelope(&self.ack2_from_unknown_sender(batch).into());
+            let bytes = codec.encode(&self.ack2_from_unknown_sender(batch));
             for &node_index in &node_indices {
                 self.inject(node_index, NodeIndex(first_index + batch_index).address(), &bytes);
                 self.nodes[node_index.0].emitted_events = Vec::new();
@@ -76,12 +76,8 @@ impl Simulation {
     /// Builds an ACK2 that carries `deltas` and comes from a sender that no node knows.
     fn ack2_from_unknown_sender(&self, deltas: &[Delta]) -> Message {
         let heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-        let sender = Sender { id: NodeId(0), heartbeat: heartbeat, max: Version(0) };
-        Message {
-            sender,
-            exchange: 0,
-            body: Body::Ack2(DeltaBatch { deltas: deltas.to_vec(), ..DeltaBatch::default() }),
-        }
+        let sender = Sender { id: NodeId(0), heartbeat, max: Version(0) };
+        Message::new(sender, 0, Body::Ack2(DeltaBatch { deltas: deltas.to_vec(), ..DeltaBatch::default() }))
     }
 
     fn delta_introducing_node(&self, node_index: NodeIndex) -> Delta {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Delivery, Moment, NodeId, PublishError, Topic, TopicReader, Value};
 
 use crate::sim_node::NodeIndex;

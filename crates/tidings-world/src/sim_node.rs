@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidings_core::{
-    Config, Event, ExtendedConfig, Gossiper, MessageCodec, Moment, NodeId, NodeName, RequestId,
-    RequestOutcome, SaveRequest, SavedState, Time, UnansweredReason, Version, WallClock,
+    Config, Event, Gossiper, MessageCodec, Moment, NodeId, NodeName, RequestId, RequestOutcome, SaveRequest,
+    SavedState, Time, UnansweredReason, Version, WallClock,
 };
 use tidings_encryption::DatagramCipher;
 
@@ -64,7 +64,6 @@ pub(crate) struct SimNode {
     pub(crate) name: NodeName,
     pub(crate) id: NodeId,
     pub(crate) config: Config,
-    pub(crate) extended_config: ExtendedConfig,
     pub(crate) codec: MessageCodec,
     /// The cipher for the node's datagrams, or `None` if the node runs without encryption keys.
     pub(crate) datagram_cipher: Option<DatagramCipher>,

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::{FrameDecoder, frame};
-use tidings_core::{Body, Envelope, Gossiper, MessageSource, Moment, StreamEnd, StreamId};
+use tidings_core::internal::{Body, MessageParts};
+use tidings_core::{FrameDecoder, Gossiper, Message, MessageSource, Moment, StreamEnd, StreamId, frame};
 
 use crate::event_queue::SimEvent;
 use crate::network::{DatagramMetadata, StreamFault};
@@ -139,20 +139,19 @@ impl Simulation {
         );
     }
 
-    pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, envelope: &Envelope) {
-        let message = &envelope.message;
+    pub(crate) fn send_frame(&mut self, node_index: NodeIndex, stream: StreamId, message: &Message) {
         let node = &self.nodes[node_index.0];
-        let bytes = node.codec.encode_envelope(envelope);
+        let bytes = node.codec.encode(message);
         // The first twelve bytes hold the message's kind and checksum.
         let header = &bytes[..12];
         self.trace.record_in_hash_only(self.now, node_index, format_args!("{stream:?} {header:?}"));
-        self.traffic_counts.record_stream_frame(envelope);
+        self.traffic_counts.record_stream_frame(message);
         if let Some(checker) = &mut self.checker {
             checker.on_stream_frame_sent(self.now, node_index, node, message, bytes.len());
         }
         let endpoint = self.stream_endpoint(node_index, stream);
         if self.streams.by_endpoint.get(&endpoint).is_some_and(|state| state.peer.is_none()) {
-            self.traffic_counts.watches += u64::from(matches!(message.body, Body::Watch));
+            self.traffic_counts.watches += u64::from(matches!(message.body(), Body::Watch));
         }
         self.write_frame(endpoint, bytes);
     }
@@ -338,9 +337,8 @@ impl Simulation {
         let node = &self.nodes[endpoint.node_index.0];
         let mut decoder = FrameDecoder::new(node.config.max_stream_message_len());
         decoder.push(&frame(bytes));
-        let decode =
-            |bytes: Vec<u8>| node.codec.decode_envelope(&bytes, node.config.max_stream_message_len()).ok();
-        let Some(envelope) = decoder.next_message().ok().flatten().and_then(decode) else {
+        let decode = |bytes: Vec<u8>| node.codec.decode(&bytes, node.config.max_stream_message_len()).ok();
+        let Some(message) = decoder.next_message().ok().flatten().and_then(decode) else {
             self.close_stream(endpoint.node_index, endpoint.stream);
             self.drive_core(endpoint.node_index, |core, now| {
                 core.handle_stream_closed(now, endpoint.stream, StreamEnd::Broken);
@@ -348,6 +346,6 @@ impl Simulation {
             return;
         };
         let source = MessageSource::Stream { stream: endpoint.stream, len: bytes.len() };
-        self.deliver_message(endpoint.node_index, source, envelope);
+        self.deliver_message(endpoint.node_index, source, message);
     }
 }

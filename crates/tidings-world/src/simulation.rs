@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{
-    Event, ExtendedConfig, Gossiper, Interner, Moment, NodeId, NodeName, Rng, VersionedValue,
-};
+use tidings_core::internal::Interner;
+use tidings_core::{Event, Gossiper, Moment, NodeId, NodeName, Rng, VersionedValue};
 use tidings_encryption::Keyring;
 
 use crate::checker::{Checker, Violation};
@@ -63,8 +62,6 @@ pub struct Simulation {
     /// The encryption keys for nodes that boot from now on, or `None` for no encryption.
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
-    /// The further settings of nodes that are added from now on.
-    pub(crate) extended_config: ExtendedConfig,
     pub(crate) has_shared_keys: bool,
     /// The nodes that boot without compression, health notices and shared keys. They do not have to exist yet.
     pub(crate) legacy_nodes: BTreeSet<NodeIndex>,
@@ -96,7 +93,6 @@ impl Simulation {
             node_record_interner: Interner::default(),
             keyring: None,
             accepts_plaintext: false,
-            extended_config: ExtendedConfig::default(),
             has_shared_keys: false,
             legacy_nodes: BTreeSet::new(),
             captured_datagrams: None,
@@ -123,11 +119,6 @@ impl Simulation {
     pub fn set_encryption(&mut self, keyring: Option<Keyring>, accepts_plaintext: bool) {
         self.keyring = keyring;
         self.accepts_plaintext = accepts_plaintext;
-    }
-
-    /// Sets the further settings of all nodes that are added from now on. A node keeps them when it restarts.
-    pub fn set_extended_config(&mut self, config: ExtendedConfig) {
-        self.extended_config = config;
     }
 
     /// Turns off compression, health notices and shared keys on `nodes`, as a scenario's `legacy-nodes` does. Call

@@ -2,7 +2,8 @@
 //!
 //! Experiments and tests subtract two readings to measure the cost of an operation.
 
-use tidings_core::{Body, Delta, Entry, Envelope, Key, Message};
+use tidings_core::internal::{Body, Delta, MessageParts};
+use tidings_core::{Entry, Key, Message};
 
 use crate::network::DatagramFaultEffects;
 
@@ -84,7 +85,7 @@ impl TrafficCounts {
     }
 
     pub(crate) fn record_datagram(&mut self, message: &Message, len: usize) {
-        let deltas = match &message.body {
+        let deltas = match message.body() {
             Body::Syn(_) => {
                 self.syns += 1;
                 &[][..]
@@ -96,6 +97,10 @@ impl TrafficCounts {
             Body::Ack2(ack2) => {
                 self.ack2s += 1;
                 &ack2.deltas
+            }
+            Body::HealthNotice(_) | Body::Transfer(_) => {
+                self.ack2s += 1;
+                &[]
             }
             Body::Push(push) => {
                 self.pushes += 1;
@@ -180,10 +185,10 @@ impl std::ops::Sub for TrafficCounts {
 }
 
 impl TrafficCounts {
-    pub(crate) fn record_stream_frame(&mut self, envelope: &Envelope) {
+    pub(crate) fn record_stream_frame(&mut self, message: &Message) {
         self.frames += 1;
-        self.entries += count_entries(envelope.transferred_deltas());
-        self.published += count_publications(envelope.transferred_deltas());
+        self.entries += count_entries(message.body().transferred_deltas());
+        self.published += count_publications(message.body().transferred_deltas());
     }
 }
 
@@ -200,11 +205,11 @@ fn count_publications(deltas: &[Delta]) -> u64 {
 
 /// Returns the name of the message's type as it appears in the simulation's trace log.
 pub(crate) fn message_type_name(message: &Message) -> &'static str {
-    match &message.body {
+    match message.body() {
         Body::Syn(syn) if syn.is_pull => "PULL",
         Body::Syn(_) => "SYN",
         Body::Ack(_) => "ACK",
-        Body::Ack2(_) => "ACK2",
+        Body::Ack2(_) | Body::HealthNotice(_) | Body::Transfer(_) => "ACK2",
         Body::Push(_) => "PUSH",
         Body::Rumor(_) => "rumor",
         Body::RumorRequest(_) => "ask",

@@ -24,7 +24,7 @@ pub(crate) mod starting_node;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use tidings_core::{Config, ExtendedConfig, Key, Lifetime, Value};
+use tidings_core::{Config, Key, Lifetime, Value};
 use tidings_services::{Label, NodeDescription, Registration};
 
 use self::initial_state::InitialStateError;
@@ -80,7 +80,6 @@ use crate::transport::memory_network::Network;
 pub struct Builder {
     name: String,
     config: Config,
-    extended_config: ExtendedConfig,
     listen: Option<SocketAddr>,
     advertise: Vec<SocketAddr>,
     seeds: Vec<String>,
@@ -128,7 +127,6 @@ impl Builder {
         Self {
             name,
             config,
-            extended_config: ExtendedConfig::default(),
             listen: None,
             advertise: Vec::new(),
             seeds: Vec::new(),

@@ -30,7 +30,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tidings_core::{
-    Event, Gossiper, MessageCodec, Moment, NetworkAction, NodeName, PortCheck, RequestOutcome, Revision,
+    Event, Gossiper, MessageCodec, Moment, NodeName, PortCheck, RequestOutcome, Revision, Transmit,
 };
 use tidings_services::NodeDescription;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -457,16 +457,16 @@ impl Driver {
         self.replies.queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
         self.save_peers_after_join();
-        while let Some(action) = self.core.poll_network_action() {
+        while let Some(action) = self.core.poll_transmit() {
             match action {
-                NetworkAction::Datagram { to, envelope } => {
-                    self.transmitter().send_message(to, &envelope).await;
+                Transmit::Datagram { to, message } => {
+                    self.transmitter().send_message(to, &message).await;
                 }
-                NetworkAction::Open { stream, to } => self.transmitter().open_stream(stream, to),
-                NetworkAction::Frame { stream, envelope } => {
-                    self.stats.sent.stream_bytes += self.network.streams.send(stream, &envelope) as u64;
+                Transmit::Open { stream, to } => self.transmitter().open_stream(stream, to),
+                Transmit::Frame { stream, message } => {
+                    self.stats.sent.stream_bytes += self.network.streams.send(stream, &message) as u64;
                 }
-                NetworkAction::Close { stream } => self.network.streams.close(stream),
+                Transmit::Close { stream } => self.network.streams.close(stream),
             }
         }
         self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);

@@ -17,7 +17,7 @@ const MAX_FILES_PER_FOLDER: usize = 24;
 /// The top-level modules of `tidings-core`, from the lowest layer up. Each string lists the modules of one
 /// layer.
 const CORE_LAYERS: &[&str] =
-    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "serde_impls"];
+    &["planted", "types", "wire", "state", "protocol", "programs gossiper", "internal serde_impls"];
 
 /// The top-level modules of `tidings-daemon`, from the lowest layer up. Each string lists the modules of one
 /// layer.

@@ -6,7 +6,7 @@
 use super::Gossiper;
 use crate::state::outbox;
 use crate::wire::message::{Body, ConnectivityResponse, Padding};
-use crate::wire::padding_to;
+use crate::wire::padding::padding_to;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {

@@ -28,7 +28,6 @@ use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::wire::message::{Ack, Body, DeltaBatch, GenerationRefusal, Push, Sender, Syn};
 use crate::wire::size;
-use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
@@ -37,7 +36,6 @@ impl Gossiper {
         &mut self,
         received: &DatagramMetadata,
         body: Body,
-        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         // Name checks and diagnostic checks are handled even before this node has started.
         if let Body::NameQuery(process_id) = body {
@@ -59,14 +57,13 @@ impl Gossiper {
             }
             return Err(self.reject_own_name_message(received, &body));
         }
-        self.receive_from_peer(received, body, transfer)
+        self.receive_from_peer(received, body)
     }
 
     fn receive_from_peer(
         &mut self,
         received: &DatagramMetadata,
         body: Body,
-        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         let answered_exchange =
@@ -87,7 +84,7 @@ impl Gossiper {
         self.forget_implausible_incarnation(now, sender);
         self.address_tracker().record_source_address(sender, from);
         self.detection_handler(now).on_any_message();
-        self.exchange_congestion_notices(received, &body, transfer);
+        self.exchange_congestion_notices(received, &body);
         match body {
             Body::Syn(syn) => self.receive_syn(received, &syn),
             Body::Ack(mut ack) => self.receive_ack(received, &mut ack)?,
@@ -98,12 +95,12 @@ impl Gossiper {
             Body::Refusal(refusal) => self.receive_generation_refusal(received, refusal)?,
             Body::IndirectProbe(evidence) => self.receive_indirect_probe_request(received, evidence),
             Body::ProbeReport(evidence) => self.receive_probe_report(received, evidence),
-            Body::FetchPieces(fetch) => {
-                self.fetch_server().receive_fetch_pieces(
-                    received,
-                    &fetch,
-                    transfer.and_then(TransferSection::as_request),
-                )?;
+            Body::FetchPieces(fetch) => self.fetch_server().receive_fetch_pieces(received, &fetch)?,
+            // Both are empty ACK2s on the wire, and say as much about their sender.
+            Body::HealthNotice(_) => self.receive_ack2(received, &DeltaBatch::default()),
+            Body::Transfer(section) => {
+                self.receive_ack2(received, &DeltaBatch::default());
+                self.receive_transfer_report(received, &section);
             }
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,
@@ -117,18 +114,6 @@ impl Gossiper {
             Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) => {
                 return Err(RejectedMessageError::Unsolicited);
             }
-        }
-        match transfer {
-            Some(&TransferSection::Progress(progress)) => {
-                self.fetch_server().receive_progress(received, progress);
-            }
-            // A wait starts a search for other sources, which a stranger must not be able to cause.
-            Some(&TransferSection::Wait { fetch, delay })
-                if self.address_validator.is_validated(from, now.moment) =>
-            {
-                self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
-            }
-            Some(_) | None => {}
         }
         self.lag_tracker().compare_replica_with_owner(now, sender_digest_entry(sender));
         Ok(())
@@ -262,6 +247,7 @@ impl Gossiper {
         ack.newcomer = self.newcomer_section(now);
         ack.accepts_watch = self.is_crash_watch_active() && self.watches.has_capacity_for(sender.id);
         ack.outdated = outdated;
+        ack.health_notice = health_notice;
         if is_trusted_peer {
             self.local.flow_control.record_delivery(sender.id, is_initiator_lagging);
         }
@@ -271,7 +257,7 @@ impl Gossiper {
         for batch in preceding_batches {
             self.send_datagram(from, exchange_id, Body::Ack2(batch));
         }
-        self.outbox.send_with_notice(&self.cluster, from, exchange_id, Body::Ack(ack), health_notice);
+        self.send_datagram(from, exchange_id, Body::Ack(ack));
         let is_new_incarnation =
             || self.cluster.digest_entry(sender.id).generation < sender.heartbeat.generation;
         let should_pull = syn.is_pull && (is_new_incarnation() || self.config.mode == Mode::Push);
@@ -511,13 +497,13 @@ impl Gossiper {
         }
         let backlogs = self.fetch_planner().remaining_topic_backlogs(received, &batch.deltas);
         if self.address_validator.is_validated(from, now.moment) {
-            let has_much = batch.is_far_behind
+            let is_far_behind = batch.is_far_behind
                 && self.routes().is_live_at(sender.id, from)
                 && self.address_validator.try_charge_rate_limit(from, 4, now.moment);
             self.fetch_planner().request_fetches(now, from, sender.id, &backlogs, Bulk::Backlog);
             self.fetch_planner().request_fetches(now, from, sender.id, &batch.oversized, Bulk::Oversized);
             self.fetch_planner().fetch_declined_deltas(now, from, sender.id, &batch.deltas);
-            if has_much {
+            if is_far_behind {
                 self.fetch_planner().request_full_fetch(now, from, sender);
             }
         } else if self.rounds.budget.repair_pulls > 0
@@ -638,7 +624,7 @@ fn rate_limit_cost(body: &Body) -> u32 {
         Body::Syn(_) | Body::Push(_) | Body::IndirectProbe(_) => 4,
         Body::FetchPieces(_) | Body::Rumor(_) | Body::RumorRequest(_) => 1,
         Body::Ack(_) | Body::Ack2(_) | Body::Refusal(_) | Body::ProbeReport(_) | Body::Piece(_) => 0,
-        Body::Reply(_) | Body::Receipt(_) => 0,
+        Body::Reply(_) | Body::Receipt(_) | Body::HealthNotice(_) | Body::Transfer(_) => 0,
         Body::Fetch(_) | Body::Watch | Body::Unwatch | Body::NameQuery(_) | Body::NameQueryResponse(_) => 4,
         Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) => 4,
     }

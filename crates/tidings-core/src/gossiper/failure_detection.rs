@@ -124,9 +124,9 @@ impl Gossiper {
     }
 
     /// Handles a peer's report that the node in `head` responded to a probe `contact_age` ago.
-    fn on_alive_report(&mut self, now: Time, head: &HeartbeatEntry, contact_age: Duration) {
-        if !self.detection_rules(now.moment).awaits_state_to_recover(head.id, head.generation) {
-            self.detection_handler(now).on_alive_report(head.id, now.moment - contact_age);
+    fn on_alive_report(&mut self, now: Time, heartbeat: &HeartbeatEntry, contact_age: Duration) {
+        if !self.detection_rules(now.moment).awaits_state_to_recover(heartbeat.id, heartbeat.generation) {
+            self.detection_handler(now).on_alive_report(heartbeat.id, now.moment - contact_age);
         }
     }
 

@@ -12,7 +12,6 @@ use crate::types::snapshot::MemberState;
 use crate::types::time::{Moment, Time};
 use crate::wire::health_notice::{HealthNotice, NoticeBody};
 use crate::wire::message::Body;
-use crate::wire::transfer_section::TransferSection;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 impl Gossiper {
@@ -34,21 +33,19 @@ impl Gossiper {
         }
     }
 
-    /// Handles a datagram like [`receive_datagram`](Self::receive_datagram), then its `notice`, and records
+    /// Handles a datagram like [`receive_datagram`](Self::receive_datagram), then its health notice, and records
     /// which of the versions that it announces are still missing.
     pub(super) fn receive_datagram_with_notice(
         &mut self,
         received: &DatagramMetadata,
         body: Body,
-        notice: Option<HealthNotice>,
-        transfer: Option<&TransferSection>,
     ) -> Result<(), RejectedMessageError> {
-        if !self.extended_config.health_notices {
-            return self.receive_datagram(received, body, transfer);
+        if !self.config.health_notices {
+            return self.receive_datagram(received, body);
         }
         let announced = self.health_notice_handler().missing_announced_versions(received.sender, &body);
-        let notice = notice.filter(|_| matches!(body, Body::Ack(_) | Body::Ack2(_)));
-        self.receive_datagram(received, body, transfer)?;
+        let notice = body.health_notice().cloned();
+        self.receive_datagram(received, body)?;
         for digest_entry in &announced {
             self.health_notice_handler().on_version_announced(received, digest_entry, false);
         }
@@ -92,7 +89,7 @@ impl Gossiper {
         if revisions.is_empty() {
             return;
         }
-        // The rumor targets are fixed, and might all be of an earlier release.
+        // The rumor targets are fixed, and might all have health notices turned off.
         let mut targets = self.rumor_handler().rumor_targets();
         let partners = self.paths.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live);
         let random_partner = self.rng.pick(&partners).filter(|id| !targets.contains(id));

@@ -164,8 +164,8 @@ impl Gossiper {
         {
             // The certificate must not cover the sender's current generation.
             let generation = Generation(sender.heartbeat.generation.0.saturating_sub(1).max(1));
-            let head = HeartbeatState { generation, heartbeat: Heartbeat(0) };
-            self.forget_node(now, sender.id, DeathCertificate { heartbeat: head, ..certificate });
+            let heartbeat = HeartbeatState { generation, heartbeat: Heartbeat(0) };
+            self.forget_node(now, sender.id, DeathCertificate { heartbeat, ..certificate });
         }
     }
 
@@ -223,8 +223,7 @@ impl Gossiper {
         let Some(address) = self.routes().address_to_try(id) else { return };
         self.rounds.budget.repair_pulls -= 1;
         let digest_entries = vec![DigestEntry::for_certificate(id, certificate.heartbeat)];
-        let push =
-            Push { summary: self.cluster.summary(), digest_entries: digest_entries, ..Push::default() };
+        let push = Push { summary: self.cluster.summary(), digest_entries, ..Push::default() };
         self.send_datagram(address, 0, Body::Push(push));
     }
 

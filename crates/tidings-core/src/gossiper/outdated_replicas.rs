@@ -30,7 +30,7 @@ impl Gossiper {
             health: &self.health,
             socket_backlog: &self.socket_backlog,
             has_joined: self.has_joined(),
-            uses_health_notices: self.extended_config.health_notices,
+            uses_health_notices: self.config.health_notices,
             needs: &mut self.transfers.needs,
             outbox: &mut self.outbox,
         }

@@ -25,10 +25,9 @@ use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::state_size::StateSize;
 use crate::types::time::Time;
-use crate::wire::envelope::Envelope;
-use crate::wire::message::{Body, DeltaBatch, Sender};
+use crate::wire::message::{Body, DeltaBatch, Message, Sender};
 use crate::wire::transfer_section::TransferSection;
-use crate::wire::transport::{RejectedMessageError, StreamEnd, StreamId};
+use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamEnd, StreamId};
 
 /// How long a message on a stream may take before the heartbeats that it relays are aged by that time.
 const SLOW_MESSAGE_TIME: Duration = Duration::from_secs(10);
@@ -40,7 +39,6 @@ impl Gossiper {
             now: self.rounds.now,
             config: &self.config,
             cluster: &self.cluster,
-            allows_compression: self.extended_config.compression,
             streams: &mut self.transfers.streams,
             paths: &mut self.paths,
             flow_control: &mut self.local.flow_control,
@@ -57,8 +55,6 @@ impl Gossiper {
             config: &self.config,
             cluster: &self.cluster,
             rtt_estimator: &self.paths.rtt_estimator,
-            allows_compression: self.extended_config.compression,
-            accepts_chunks: !self.transfers.driver_drops_sections,
             streams: &mut self.transfers.streams,
             needs: &self.transfers.needs,
             join_progress: &self.lifecycle.join_progress,
@@ -73,12 +69,11 @@ impl Gossiper {
         now: Time,
         stream: StreamId,
         len: usize,
-        envelope: Envelope,
+        message: Message,
     ) -> Result<(), RejectedMessageError> {
-        let sender = envelope.message.sender;
-        let body = &envelope.message.body;
+        let Message { sender, body, .. } = message;
         if self.watches.contains(stream) {
-            self.watch_handler().on_message(stream, sender, body);
+            self.watch_handler().on_message(stream, sender, &body);
             return Ok(());
         }
         let rejection = if !self.is_active() {
@@ -98,28 +93,38 @@ impl Gossiper {
             self.transfers.streams.inbound.get(&stream).is_some_and(|inbound| inbound.response.is_none());
         let expects_response = self.transfers.streams.outbound.contains_key(&stream);
         if expects_request && let Body::Fetch(fetch) = body {
-            self.fetch_server().receive_fetch(now, stream, fetch, &envelope);
+            self.fetch_server().receive_fetch(now, stream, sender.id, fetch);
         } else if matches!(body, Body::Watch | Body::Unwatch) && !expects_response {
-            if expects_request && *body == Body::Watch && self.is_crash_watch_active() {
+            if expects_request && body == Body::Watch && self.is_crash_watch_active() {
                 self.watch_handler().accept(stream, sender);
             } else {
                 // This is no error: both ends may close a watch connection at the same time.
                 self.transfer_handler().close_stream(stream);
             }
         } else if expects_response && let Body::Ack2(batch) = body {
-            self.receive_fetch_response(
-                now,
-                stream,
-                len,
-                sender,
-                batch,
-                envelope.transfer.map(|section| *section),
-            );
+            self.receive_fetch_response(now, stream, len, sender, &batch, None);
+        } else if expects_response && let Body::Transfer(section) = body {
+            self.receive_fetch_response(now, stream, len, sender, &DeltaBatch::default(), Some(section));
         } else {
             self.abort_stream(now, stream);
             return Err(RejectedMessageError::Unsolicited);
         }
         Ok(())
+    }
+
+    /// Handles a transfer `section` that arrived in a datagram.
+    pub(super) fn receive_transfer_report(&mut self, received: &DatagramMetadata, section: &TransferSection) {
+        let &DatagramMetadata { now, source_address: from, sender, .. } = received;
+        match *section {
+            TransferSection::Progress(progress) => self.fetch_server().receive_progress(received, progress),
+            // A wait starts a search for other sources, which a stranger must not be able to cause.
+            TransferSection::Wait { fetch, delay }
+                if self.address_validator.is_validated(from, now.moment) =>
+            {
+                self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
+            }
+            TransferSection::Wait { .. } | TransferSection::Chunk(_) | TransferSection::Congested => {}
+        }
     }
 
     fn receive_fetch_response(
@@ -146,8 +151,7 @@ impl Gossiper {
                 self.transfer_handler().close_stream(stream);
                 return self.transfers.receive_wait(&mut self.rng, now, peer, fetch, delay);
             }
-            Some(TransferSection::Request(_) | TransferSection::Progress(_) | TransferSection::Congested)
-            | None => None,
+            Some(TransferSection::Progress(_) | TransferSection::Congested) | None => None,
         };
         let deltas = match &outcome {
             Some(ChunkOutcome::Gap) => return self.abort_stream(now, stream),

@@ -123,14 +123,14 @@ pub(crate) fn build_syn(
     Syn {
         is_pull,
         summary: cluster.summary(),
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
-        fingerprints: fingerprints,
+        digest_entries,
+        fingerprints,
         sketch,
         window,
         cookie,
-        write_quota: write_quota,
+        write_quota,
         unreachable: unreachable_sums,
         rejected: Vec::new(),
     }
@@ -196,9 +196,9 @@ pub(crate) fn build_push(
     append_entries_that_fit(&remainder.unsent_owners, &mut digest_entries, &mut remaining_bytes);
     Push {
         summary: cluster.summary(),
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
+        digest_entries,
         window,
         deltas,
         oversized: oversized_owners,
@@ -218,13 +218,13 @@ pub(crate) fn build_window(cluster: &Cluster, first_id: NodeId, max_bytes: usize
                 return Some(DigestWindow {
                     first: first_id,
                     last: NodeId(digest_entry.id.0 - 1),
-                    digest_entries: digest_entries,
+                    digest_entries,
                 });
             }
         }
         digest_entries.push(digest_entry);
     }
-    Some(DigestWindow { first: first_id, last: NodeId(u64::MAX), digest_entries: digest_entries })
+    Some(DigestWindow { first: first_id, last: NodeId(u64::MAX), digest_entries })
 }
 
 /// The size limits for the response to a SYN.
@@ -342,14 +342,14 @@ pub(crate) fn build_ack(
     let is_initiator_lagging =
         remainder.is_receiver_lagging(|id| peer_digest.contains_key(&id), datagram_size);
     let ack = Ack {
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
+        digest_entries,
         missing: missing_fingerprints,
         deltas,
         oversized: oversized_owners,
         is_far_behind: is_sampled || remainder.remaining_bytes > STREAM_THRESHOLD_DATAGRAMS * datagram_size,
-        write_quota: write_quota,
+        write_quota,
         ..empty_ack(summary)
     };
     SynResponse {
@@ -380,13 +380,7 @@ fn build_ack_for_equal_summaries(
     let LivenessPiggyback { heartbeats, evidence, short_heartbeats, write_quota } =
         trim_piggyback(piggyback, &mut remaining_bytes);
     let short_heartbeats = short_heartbeats.filter(|run| size::short_heartbeats_len(run) <= remaining_bytes);
-    let ack = Ack {
-        heartbeats: heartbeats,
-        short_heartbeats: short_heartbeats,
-        evidence,
-        write_quota: write_quota,
-        ..empty_ack(summary)
-    };
+    let ack = Ack { heartbeats, short_heartbeats, evidence, write_quota, ..empty_ack(summary) };
     SynResponse {
         batches_before_ack: Vec::new(),
         ack,
@@ -412,6 +406,7 @@ pub(crate) fn empty_ack(summary: Summary) -> Ack {
         newcomer: None,
         outdated: Vec::new(),
         accepts_watch: false,
+        health_notice: None,
     }
 }
 

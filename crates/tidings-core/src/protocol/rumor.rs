@@ -18,7 +18,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::types::config::Config;
-use crate::types::config::extended::ExtendedConfig;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::time::Moment;
@@ -197,13 +196,13 @@ impl RumorQueue {
 }
 
 impl Rumors {
-    pub(crate) fn new(config: &Config, extended_config: &ExtendedConfig) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
             state_queue: RumorQueue::new(config.rumor_datagrams, config.rumor_bytes),
             topic_queue: RumorQueue::new(config.topic_datagrams, config.topic_rate),
             peer_budgets: BTreeMap::new(),
             fetching_peers: BTreeMap::new(),
-            direct_pushes: DirectPushes::new(extended_config.push_datagrams),
+            direct_pushes: DirectPushes::new(config.push_datagrams),
         }
     }
 
@@ -427,7 +426,7 @@ mod tests {
 
     fn new_rumors() -> Rumors {
         let config = Config { rumor_datagrams: 100, rumor_bytes: 50_000, ..Config::new("test") };
-        Rumors::new(&config, &ExtendedConfig::default())
+        Rumors::new(&config)
     }
 
     fn at_millis(millis: u64) -> Moment {

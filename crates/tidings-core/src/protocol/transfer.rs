@@ -42,18 +42,11 @@ pub(crate) struct Transfers {
     pub needs: Needs,
     pub scheduler: Scheduler,
     pub streams: Streams,
-    /// Whether the driver has used a method that drops optional sections. Chunks need them in both directions.
-    pub driver_drops_sections: bool,
 }
 
 impl Transfers {
     pub(crate) fn new(config: &Config) -> Self {
-        Self {
-            needs: Needs::default(),
-            scheduler: Scheduler::default(),
-            streams: Streams::new(config),
-            driver_drops_sections: false,
-        }
+        Self { needs: Needs::default(), scheduler: Scheduler::default(), streams: Streams::new(config) }
     }
 
     /// Returns when the next transfer times out, or the next fetch or pull is due.

@@ -10,17 +10,16 @@ use crate::state::cluster::Cluster;
 use crate::state::event::{Event, EventKind};
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, WallClock};
-use crate::wire::envelope::{Envelope, NetworkAction};
-use crate::wire::health_notice::HealthNotice;
-use crate::wire::message::{Body, DeltaBatch, Message, Sender};
+use crate::wire::message::{Body, Message, Sender};
 use crate::wire::transfer_section::TransferSection;
+use crate::wire::transport::Transmit;
 
 /// The output that waits for the driver to poll it, and the follow-up work to do at the end of the current
 /// call into the core.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// The messages to send, in order.
-    pub transmits: VecDeque<NetworkAction>,
+    pub transmits: VecDeque<Transmit>,
     /// The events to deliver to the application, in order.
     pub events: VecDeque<Event>,
     /// The number of rejected messages, or parts of messages, for each reason.
@@ -53,20 +52,8 @@ impl Outbox {
         exchange_id: u32,
         body: Body,
     ) {
-        self.send_with_notice(cluster, destination, exchange_id, body, None);
-    }
-
-    /// Queues a datagram like [`send_datagram`](Self::send_datagram), with a health notice attached.
-    pub(crate) fn send_with_notice(
-        &mut self,
-        cluster: &Cluster,
-        destination: SocketAddr,
-        exchange_id: u32,
-        body: Body,
-        health_notice: Option<HealthNotice>,
-    ) {
-        let envelope = Envelope { health_notice, ..build_message(cluster, exchange_id, body).into() };
-        self.transmits.push_back(NetworkAction::Datagram { to: destination, envelope });
+        let message = build_message(cluster, exchange_id, body);
+        self.transmits.push_back(Transmit::Datagram { to: destination, message });
     }
 
     /// Queues an event about the node `id` for the application. Does nothing if that node is unknown.
@@ -95,16 +82,14 @@ impl Outbox {
         *self.dropped_messages_by_reason.entry(reason).or_default() += 1;
     }
 
-    /// Sends `section` in a datagram, on an empty ACK2 that earlier releases ignore.
+    /// Sends `section` in a datagram.
     pub(crate) fn send_transfer_section(
         &mut self,
         cluster: &Cluster,
         to: SocketAddr,
         section: TransferSection,
     ) {
-        let message = build_message(cluster, 0, Body::Ack2(DeltaBatch::default()));
-        let envelope = Envelope { transfer: Some(Box::new(section)), ..message.into() };
-        self.transmits.push_back(NetworkAction::Datagram { to, envelope });
+        self.send_datagram(cluster, to, 0, Body::Transfer(section));
     }
 }
 
@@ -116,7 +101,7 @@ pub(crate) fn build_message(cluster: &Cluster, exchange_id: u32, body: Body) -> 
         heartbeat: own_endpoint.heartbeat_state(),
         max: own_endpoint.max_version(),
     };
-    Message { sender, exchange: exchange_id, body }
+    Message { sender, exchange: exchange_id, body, is_compressed: false }
 }
 
 /// Creates an event about the node `id`, or returns `None` if that node is unknown.

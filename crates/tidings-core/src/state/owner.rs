@@ -60,17 +60,7 @@ impl SavedState {
     }
 }
 
-/// A request to the driver to save the node's whole state to disk. The writes and the generation in that
-/// state take effect only after the driver confirms the save.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PersistRequest {
-    /// The identifier that the driver reports back once the state is saved.
-    pub mark: PersistMark,
-    /// The state to save, which replaces everything saved before.
-    pub saved: SavedState,
-}
-
-/// The sequence number that identifies a [`PersistRequest`] or a [`SaveRequest`].
+/// The sequence number that identifies a [`SaveRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistMark(pub u64);
 

@@ -2,7 +2,6 @@
 //!
 //! [`Config::new`] returns the defaults, and [`Config::check`] validates a modified configuration.
 
-pub(crate) mod extended;
 pub(crate) mod rumor_spread;
 
 use std::fmt;
@@ -122,7 +121,7 @@ pub struct Config {
     /// [`topic_bytes`](Self::topic_bytes).
     pub topic_overflow: TopicOverflow,
     /// Whether the driver saves this node's state to disk. If so,
-    /// [`poll_persist`](crate::Gossiper::poll_persist) returns each new generation and write for saving, and
+    /// [`poll_save`](crate::Gossiper::poll_save) returns each new generation and write for saving, and
     /// they take effect only once they are saved.
     pub durable: bool,
     /// Whether this node throttles its own writes while the cluster produces more updates than gossip can
@@ -137,6 +136,15 @@ pub struct Config {
     /// The address family that this node's socket can send to. This node learns about nodes in the other
     /// address family only indirectly, through its peers.
     pub reach: AddressFamily,
+    /// Whether state that is sent over a stream is compressed, if the peer also allows that. The default is
+    /// `true`. Encryption does not hide compressed lengths, which depend on the content.
+    pub compression: bool,
+    /// Whether [health keys](crate::Key::is_health_key) overtake their owner's other writes on the way to and
+    /// from this node. The default is `true`. See [`Gossiper::lookup_value`](crate::Gossiper::lookup_value).
+    pub health_notices: bool,
+    /// The maximum number of datagrams per second in which a busy node of a small cluster pushes its own writes
+    /// straight to all peers. The default is 2,500. With 0, such writes wait for [`hold`](Self::hold).
+    pub push_datagrams: u32,
 }
 
 /// What a node does with a new topic message when its space for retained messages is full.
@@ -321,6 +329,9 @@ impl Config {
             requests: RequestPolicy::Keys(Vec::new()),
             seed_rule: SeedRule::NoSeedOrFewLive,
             reach: AddressFamily::All,
+            compression: true,
+            health_notices: true,
+            push_datagrams: 2_500,
         }
     }
 

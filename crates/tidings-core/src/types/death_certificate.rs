@@ -282,7 +282,7 @@ mod tests {
 
     fn certificate(heartbeat: HeartbeatState, entered: i64, until: i64) -> DeathCertificate {
         let name = NodeName::new("ann").unwrap();
-        DeathCertificate { name, heartbeat: heartbeat, entered: at_second(entered), until: at_second(until) }
+        DeathCertificate { name, heartbeat, entered: at_second(entered), until: at_second(until) }
     }
 
     /// A forgotten node is brought back only by a heartbeat that is higher than the one in its death

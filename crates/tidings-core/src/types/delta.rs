@@ -61,8 +61,8 @@ pub struct Introduction {
     pub heartbeat: Heartbeat,
     /// How long ago the owner produced that heartbeat.
     pub age: Duration,
-    /// Whether the sender has marked the owner as unreachable. Always false in deltas from releases before
-    /// 0.1.1, and in deltas that were split over several datagrams.
+    /// Whether the sender has marked the owner as unreachable. Always false in deltas that were
+    /// split over several datagrams.
     pub is_unreachable: bool,
 }
 

@@ -60,7 +60,7 @@ pub struct ChunkCursor {
     pub(crate) last_key: Key,
 }
 
-/// What a node that accepts chunks adds to a fetch.
+/// The chunks that a fetch asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChunkRequest {

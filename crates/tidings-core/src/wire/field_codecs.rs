@@ -21,6 +21,7 @@ use crate::wire::message::{
     MAX_UNREACHABLE_SUMS, NameHolder, Piece, ProcessId, QueryId, ReplyPart, ReplyReceipt, Sender,
     ShortHeartbeat, ShortHeartbeats, WriteQuota,
 };
+use crate::wire::transfer_section::TransferRequest;
 
 const DELTA_FLAG_RESET: u8 = 0b01;
 const DELTA_FLAG_HAS_INTRODUCTION: u8 = 0b10;
@@ -104,10 +105,10 @@ pub(super) fn read_heartbeats(reader: &mut Reader<'_>) -> Result<Vec<HeartbeatEn
 /// Writes the compact heartbeats of consecutive nodes, if there are any. `runs` stands in for an `Option`,
 /// and has at most one item.
 pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats]) {
-    for ShortHeartbeats { first, short_heartbeats: beats } in runs {
+    for ShortHeartbeats { first, short_heartbeats } in runs {
         out.write_varint(u64::from(*first));
-        out.write_varint(beats.len() as u64);
-        for ShortHeartbeat { round, age } in beats {
+        out.write_varint(short_heartbeats.len() as u64);
+        for ShortHeartbeat { round, age } in short_heartbeats {
             out.write_bytes(&round.to_be_bytes());
             out.write_u8(age.0);
         }
@@ -117,13 +118,13 @@ pub(super) fn write_short_heartbeats(out: &mut Writer, runs: &[ShortHeartbeats])
 pub(super) fn read_short_heartbeats(reader: &mut Reader<'_>) -> Result<ShortHeartbeats, WireError> {
     let first_index = read_varint_u32(reader)?;
     let count = reader.read_item_count(3)?;
-    let beats = read_items(count, || {
+    let short_heartbeats = read_items(count, || {
         Ok(ShortHeartbeat { round: reader.read_u16()?, age: CompactDuration(reader.read_u8()?) })
     })?;
-    if beats.is_empty() {
+    if short_heartbeats.is_empty() {
         Err(WireError::Malformed("an empty run of heartbeats"))
     } else {
-        Ok(ShortHeartbeats { first: first_index, short_heartbeats: beats })
+        Ok(ShortHeartbeats { first: first_index, short_heartbeats })
     }
 }
 
@@ -133,12 +134,12 @@ pub(super) fn nonzero_generation(number: u64) -> Result<Generation, WireError> {
 
 pub(super) fn write_evidence_list(out: &mut Writer, evidence: &[Evidence]) {
     out.write_varint(evidence.len() as u64);
-    for Evidence { heartbeat: head, since, until, accusers } in evidence {
-        out.write_u64(head.id.0);
+    for Evidence { heartbeat, since, until, accusers } in evidence {
+        out.write_u64(heartbeat.id.0);
         let numbers = [
-            head.generation.0,
-            head.heartbeat.0,
-            saturating_millis(head.age),
+            heartbeat.generation.0,
+            heartbeat.heartbeat.0,
+            saturating_millis(heartbeat.age),
             saturating_millis(*since),
             saturating_millis(*until),
         ];
@@ -268,9 +269,9 @@ pub(super) fn read_sketch_cells(reader: &mut Reader<'_>) -> Result<Vec<SketchCel
 /// Writes an optional list of digest fingerprints (two-byte hashes of digest entries), given as a slice of at
 /// most one list.
 pub(super) fn write_digest_fingerprints(out: &mut Writer, lists: &[DigestFingerprints]) {
-    for DigestFingerprints { is_whole, fingerprints: marks } in lists {
+    for DigestFingerprints { is_whole, fingerprints } in lists {
         out.write_u8(u8::from(*is_whole));
-        write_fingerprint_list(out, marks);
+        write_fingerprint_list(out, fingerprints);
     }
 }
 
@@ -335,11 +336,13 @@ pub(super) fn write_piece_request(out: &mut Writer, request: &FetchPieces) {
     out.write_varint(request.count.into());
 }
 
+/// Reads a request without its `transfer`, which has a section of its own.
 pub(super) fn read_piece_request(reader: &mut Reader<'_>) -> Result<FetchPieces, WireError> {
     Ok(FetchPieces {
         digest_entry: read_digest_entry(reader)?,
         offset: read_varint_u32(reader)?,
         count: read_varint_u32(reader)?,
+        transfer: TransferRequest::default(),
     })
 }
 
@@ -363,7 +366,7 @@ pub(super) fn read_piece(reader: &mut Reader<'_>) -> Result<Piece, WireError> {
     if content.is_empty() || end_offset > total.into() {
         return Err(WireError::Malformed("a fragment that extends past the end of its delta"));
     }
-    Ok(Piece { digest_entry: digest_entry, total, checksum, age, offset, bytes: content })
+    Ok(Piece { digest_entry, total, checksum, age, offset, bytes: content })
 }
 
 pub(super) fn write_reply_part(out: &mut Writer, part: &ReplyPart) {
@@ -718,11 +721,11 @@ pub(super) fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, WireEr
 }
 
 pub(super) fn write_death_certificate(out: &mut Writer, certificate: &DeathCertificate) {
-    let DeathCertificate { name, heartbeat: head, entered, until } = certificate;
+    let DeathCertificate { name, heartbeat, entered, until } = certificate;
     let origin = Moment::default();
     out.write_u8(DELTA_FLAG_FORGOTTEN);
-    out.write_varint(head.generation.0);
-    out.write_varint(head.heartbeat.0);
+    out.write_varint(heartbeat.generation.0);
+    out.write_varint(heartbeat.heartbeat.0);
     out.write_varint(saturating_millis(origin.since(*entered)));
     out.write_varint(saturating_millis(until.since(origin)));
     out.write_length_prefixed(name.as_str().as_bytes());
@@ -740,7 +743,7 @@ pub(super) fn read_death_certificate(reader: &mut Reader<'_>) -> Result<DeathCer
         return Err(WireError::Malformed("a certificate out of bounds"));
     }
     let name = read_node_name(reader)?;
-    let head = HeartbeatState { generation, heartbeat };
+    let heartbeat = HeartbeatState { generation, heartbeat };
     let origin = Moment::default();
-    Ok(DeathCertificate { name, heartbeat: head, entered: origin - age, until: origin + remaining_lifetime })
+    Ok(DeathCertificate { name, heartbeat, entered: origin - age, until: origin + remaining_lifetime })
 }

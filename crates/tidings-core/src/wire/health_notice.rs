@@ -31,8 +31,7 @@ const KIND_PREVIEW: u8 = 4;
 const KIND_RECEIPT_REQUEST: u8 = 5;
 const KIND_RECEIPT: u8 = 6;
 
-/// A message of the exchange by which service registrations overtake their owner's other writes. Drivers only
-/// pass it on, as part of an [`Envelope`](crate::Envelope).
+/// A message of the exchange by which service registrations overtake their owner's other writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthNotice {
     /// The exchange id of the datagram that this one responds to, or zero.
@@ -82,7 +81,7 @@ pub(crate) struct Page {
     pub is_value_cut: bool,
     pub end: PageEnd,
     /// The owner's address, if the page is of a later generation than the requester has. It has a section of its
-    /// own, which earlier releases skip.
+    /// own.
     pub owner_address: Option<SocketAddr>,
 }
 

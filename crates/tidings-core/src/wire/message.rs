@@ -14,17 +14,70 @@ use crate::types::digest_summary::Summary;
 use crate::types::node_name::NodeId;
 use crate::types::time::{WallClock, saturating_millis};
 use crate::types::version::{HeartbeatState, Version};
+use crate::wire::health_notice::HealthNotice;
+use crate::wire::transfer_section::{TransferRequest, TransferSection};
 
-/// A protocol message from one node to another.
+/// A protocol message from one node to another. A driver only encodes, decodes and passes it on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// The sending node, with its current heartbeat and version.
-    pub sender: Sender,
+    pub(crate) sender: Sender,
     /// The exchange id, which matches responses to requests. The initiator chooses the id, and each response
     /// repeats it.
-    pub exchange: u32,
-    /// The content of the message.
-    pub body: Body,
+    pub(crate) exchange: u32,
+    pub(crate) body: Body,
+    /// Whether the content of a response to a FETCH is compressed. The encoder leaves it uncompressed if
+    /// compression would not make it shorter.
+    pub(crate) is_compressed: bool,
+}
+
+/// Builds a [`Message`], and gives access to its parts.
+pub trait MessageParts {
+    /// Creates a message of the exchange with the id `exchange`.
+    fn new(sender: Sender, exchange: u32, body: Body) -> Self;
+    /// Makes the encoder compress the body, which must be a response to a FETCH.
+    #[must_use]
+    fn compressed(self) -> Self;
+    /// Returns the sending node.
+    fn sender(&self) -> Sender;
+    /// Returns the sending node, for forging it.
+    fn sender_mut(&mut self) -> &mut Sender;
+    /// Returns the id of the exchange.
+    fn exchange(&self) -> u32;
+    /// Returns the content.
+    fn body(&self) -> &Body;
+    /// Returns the content, for forging it.
+    fn body_mut(&mut self) -> &mut Body;
+}
+
+impl MessageParts for Message {
+    fn new(sender: Sender, exchange: u32, body: Body) -> Self {
+        Self { sender, exchange, body, is_compressed: false }
+    }
+
+    fn compressed(self) -> Self {
+        Self { is_compressed: true, ..self }
+    }
+
+    fn sender(&self) -> Sender {
+        self.sender
+    }
+
+    fn sender_mut(&mut self) -> &mut Sender {
+        &mut self.sender
+    }
+
+    fn exchange(&self) -> u32 {
+        self.exchange
+    }
+
+    fn body(&self) -> &Body {
+        &self.body
+    }
+
+    fn body_mut(&mut self) -> &mut Body {
+        &mut self.body
+    }
 }
 
 /// The id and current state of the sending node, which every message begins with.
@@ -93,6 +146,36 @@ pub enum Body {
     Watch,
     /// The last message on a [`Watch`](Self::Watch) stream that its sender closes on purpose.
     Unwatch,
+    /// A health notice, which is encoded as an empty ACK2 with one more section.
+    HealthNotice(HealthNotice),
+    /// A chunk, or a report that paces a transfer. It is encoded as an empty ACK2 with one more section.
+    Transfer(TransferSection),
+}
+
+impl Body {
+    /// Returns the health notice that travels alone or on an ACK, if there is one.
+    #[must_use]
+    pub fn health_notice(&self) -> Option<&HealthNotice> {
+        if let Self::HealthNotice(notice) = self {
+            Some(notice)
+        } else if let Self::Ack(ack) = self {
+            ack.health_notice.as_ref()
+        } else {
+            None
+        }
+    }
+
+    /// Returns the deltas of an ACK2, or the partial delta of a chunk.
+    #[must_use]
+    pub fn transferred_deltas(&self) -> &[Delta] {
+        if let Self::Transfer(TransferSection::Chunk(chunk)) = self {
+            std::slice::from_ref(&chunk.partial_delta)
+        } else if let Self::Ack2(batch) = self {
+            &batch.deltas
+        } else {
+            &[]
+        }
+    }
 }
 
 /// The first message of a gossip exchange. It describes the initiator's state, so that the responder can find
@@ -186,6 +269,8 @@ pub struct Ack {
     pub outdated: Vec<DigestEntry>,
     /// Whether the responder accepts [`Body::Watch`] streams.
     pub accepts_watch: bool,
+    /// The notice that the responder's lookups are ahead of its replicas.
+    pub health_notice: Option<HealthNotice>,
 }
 
 /// The status that a node includes in its ACKs until it has joined. Other new nodes use the status to
@@ -275,6 +360,10 @@ pub struct Fetch {
     /// The requester's complete digest for a range of node ids, which requests updates of every owner in that
     /// range. `None` if only the owners in `digest_entries` are wanted.
     pub window: Option<DigestWindow>,
+    /// Whether the requester accepts compressed responses.
+    pub accepts_compression: bool,
+    /// The id of the fetch, and the chunks that the requester already has.
+    pub transfer: TransferRequest,
 }
 
 /// A request for consecutive pieces of an encoded delta that is too large for one datagram.
@@ -286,6 +375,8 @@ pub struct FetchPieces {
     pub offset: u32,
     /// The number of requested pieces (datagram-sized fragments of the encoded delta).
     pub count: u32,
+    /// The id of the fetch, and the chunks that the requester already has.
+    pub transfer: TransferRequest,
 }
 
 /// One datagram-sized fragment of an encoded delta, sent in response to [`FetchPieces`].

@@ -17,12 +17,11 @@
 //! On a stream, each message has a four-byte length prefix: see [`FrameDecoder`].
 
 mod compression;
-pub(crate) mod envelope;
-mod field_codecs;
+pub(crate) mod field_codecs;
 pub(crate) mod health_notice;
 pub(crate) mod message;
-mod padding;
-mod reader_writer;
+pub(crate) mod padding;
+pub(crate) mod reader_writer;
 pub(crate) mod size;
 mod stream_framing;
 pub(crate) mod transfer_section;
@@ -30,21 +29,18 @@ pub(crate) mod transport;
 mod unreachable_flags;
 
 pub(crate) use field_codecs::{peek_delta_owner, read_digest_entries, write_digest_entries};
-pub use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
-pub use padding::padding_to;
-pub use reader_writer::{Reader, Writer};
+pub(crate) use field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
+pub(crate) use reader_writer::{Reader, Writer};
 pub use stream_framing::{FrameDecoder, frame};
 
 use sha2::{Digest as _, Sha256};
 
 use crate::types::digest_summary::Summary;
 use crate::types::time::WallClock;
-use crate::wire::envelope::Envelope;
 use crate::wire::message::{
-    Ack, Body, ConnectivityResponse, Cookie, DeltaBatch, Fetch, GenerationRefusal, Message, NameHolder,
-    ProcessId, Push, Rumor, Syn,
+    Ack, Body, ConnectivityResponse, Cookie, DeltaBatch, Fetch, FetchPieces, GenerationRefusal, Message,
+    NameHolder, ProcessId, Push, Rumor, Syn,
 };
-use crate::wire::transfer_section::TransferSection;
 
 /// The version of the wire protocol that this release implements.
 pub const PROTOCOL_VERSION: u8 = 1;
@@ -184,21 +180,11 @@ impl MessageCodec {
     /// Encodes `message`, including the frame header with the cluster tag and the checksum.
     #[must_use]
     pub fn encode(&self, message: &Message) -> Vec<u8> {
-        self.encode_frame(message_kind(message), |out| write_sections(out, message))
-    }
-
-    /// Encodes a message with its optional sections, including the frame header.
-    #[must_use]
-    pub fn encode_envelope(&self, envelope: &Envelope) -> Vec<u8> {
-        self.encode_frame(message_kind(&envelope.message), |out| write_envelope(out, envelope))
-    }
-
-    fn encode_frame(&self, kind: u8, write_content: impl FnOnce(&mut Writer)) -> Vec<u8> {
         let mut out = Writer::from_buffer(Vec::with_capacity(256));
-        out.write_bytes(&[MAGIC, PROTOCOL_VERSION, PROTOCOL_VERSION, kind]);
+        out.write_bytes(&[MAGIC, PROTOCOL_VERSION, PROTOCOL_VERSION, message_kind(message)]);
         out.write_bytes(&self.cluster_tag);
         out.write_bytes(&[0; 4]);
-        write_content(&mut out);
+        write_message(&mut out, message);
         let mut bytes = out.into_bytes();
         self.update_checksum(&mut bytes);
         bytes
@@ -226,23 +212,15 @@ impl MessageCodec {
 
     /// Decodes a message that [`encode`](Self::encode) produced.
     ///
-    /// # Errors
-    /// Fails if `bytes` is not a valid message for this cluster. No input causes a panic.
-    pub fn decode(&self, bytes: &[u8]) -> Result<Message, WireError> {
-        self.decode_envelope(bytes, 0).map(|envelope| envelope.message)
-    }
-
-    /// Decodes a message with its optional sections.
-    ///
     /// Compressed content may expand to `max_expanded_len` bytes. Only responses to a FETCH are compressed, so
     /// pass [`Config::max_stream_message_len`](crate::Config::max_stream_message_len) for a stream that this
     /// node opened, and zero otherwise.
     ///
     /// # Errors
     /// Fails if `bytes` is not a valid message for this cluster. No input causes a panic.
-    pub fn decode_envelope(&self, bytes: &[u8], max_expanded_len: usize) -> Result<Envelope, WireError> {
+    pub fn decode(&self, bytes: &[u8], max_expanded_len: usize) -> Result<Message, WireError> {
         let (header, sections) = self.verify_frame(bytes)?;
-        read_envelope(header, Reader::new(sections), max_expanded_len)
+        read_message(header, Reader::new(sections), max_expanded_len)
     }
 
     /// Checks the magic byte, version, cluster tag and checksum of an encoded message. Returns the three
@@ -282,42 +260,24 @@ impl MessageCodec {
 /// encrypt, because authenticated encryption already binds the message to the cluster.
 #[must_use]
 pub fn encode_bare(message: &Message) -> Vec<u8> {
-    encode_bare_frame(message_kind(message), |out| write_sections(out, message))
-}
-
-/// Encodes a message with its optional sections, in the format of [`encode_bare`].
-#[must_use]
-pub fn encode_bare_envelope(envelope: &Envelope) -> Vec<u8> {
-    encode_bare_frame(message_kind(&envelope.message), |out| write_envelope(out, envelope))
-}
-
-fn encode_bare_frame(kind: u8, write_content: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut out = Writer::from_buffer(Vec::with_capacity(256));
-    out.write_bytes(&[PROTOCOL_VERSION, PROTOCOL_VERSION, kind]);
-    write_content(&mut out);
+    out.write_bytes(&[PROTOCOL_VERSION, PROTOCOL_VERSION, message_kind(message)]);
+    write_message(&mut out, message);
     out.into_bytes()
 }
 
-/// Decodes a message that [`encode_bare`] produced.
-///
-/// # Errors
-/// Fails if `bytes` is not a valid message. No input causes a panic.
-pub fn decode_bare(bytes: &[u8]) -> Result<Message, WireError> {
-    decode_bare_envelope(bytes, 0).map(|envelope| envelope.message)
-}
-
-/// Decodes what [`encode_bare_envelope`] produced. See [`MessageCodec::decode_envelope`] for
+/// Decodes a message that [`encode_bare`] produced. See [`MessageCodec::decode`] for
 /// `max_expanded_len`.
 ///
 /// # Errors
 /// Fails if `bytes` is not a valid message. No input causes a panic.
-pub fn decode_bare_envelope(bytes: &[u8], max_expanded_len: usize) -> Result<Envelope, WireError> {
+pub fn decode_bare(bytes: &[u8], max_expanded_len: usize) -> Result<Message, WireError> {
     let mut reader = Reader::new(bytes);
     let header @ &[version, ..]: &[u8; 3] = reader.read_array_ref()?;
     if version != PROTOCOL_VERSION {
         return Err(WireError::Version(version));
     }
-    read_envelope(header, reader, max_expanded_len)
+    read_message(header, reader, max_expanded_len)
 }
 
 /// The number of bytes by which the output of [`encode_bare`] is shorter than that of
@@ -329,7 +289,7 @@ fn message_kind(message: &Message) -> u8 {
         Body::Syn(syn) if syn.is_pull => KIND_PULL,
         Body::Syn(_) => KIND_SYN,
         Body::Ack(_) => KIND_ACK,
-        Body::Ack2(_) => KIND_ACK2,
+        Body::Ack2(_) | Body::HealthNotice(_) | Body::Transfer(_) => KIND_ACK2,
         Body::Refusal(_) => KIND_GENERATION_REFUSAL,
         Body::IndirectProbe(_) => KIND_INDIRECT_PROBE,
         Body::ProbeReport(_) => KIND_PROBE_REPORT,
@@ -350,56 +310,19 @@ fn message_kind(message: &Message) -> u8 {
     }
 }
 
-/// Writes the sections of a message, and then its optional sections in ascending tag order.
-fn write_envelope(out: &mut Writer, envelope: &Envelope) {
-    let message = &envelope.message;
-    if envelope.is_compressed
-        && let Body::Ack2(batch) = &message.body
-    {
-        write_common_sections(out, message);
-        compression::write_batch(out, batch, envelope.transfer.as_deref());
-        return;
-    }
-    write_sections(out, message);
-    if matches!(message.body, Body::Fetch(_)) {
-        write_flag_section(out, TAG_ACCEPTS_COMPRESSION, envelope.accepts_compression);
-    }
-    if let Some(notice) = &envelope.health_notice {
-        health_notice::write_sections(out, notice);
-    }
-    write_transfer_section(out, envelope.transfer.as_deref());
-}
-
-fn write_transfer_section(out: &mut Writer, section: Option<&TransferSection>) {
-    if let Some(section) = section {
-        out.write_section(TAG_TRANSFER, |out| transfer_section::write_section(out, section));
-    }
-}
-
-/// Reads the transfer section, if there is one and a message with `body` can have it.
-fn read_transfer_section(
-    sections: &mut SectionReader<'_>,
-    body: &Body,
-) -> Result<Option<Box<TransferSection>>, WireError> {
-    let section = if matches!(body, Body::Fetch(_) | Body::FetchPieces(_)) {
-        sections.read_optional(TAG_TRANSFER, transfer_section::read_request)?
-    } else if *body == Body::Ack2(DeltaBatch::default()) {
-        sections.read_optional(TAG_TRANSFER, transfer_section::read_response)?
-    } else {
-        None
-    };
-    Ok(section.map(Box::new))
-}
-
-fn write_common_sections(out: &mut Writer, message: &Message) {
+fn write_message(out: &mut Writer, message: &Message) {
     out.write_section(TAG_SENDER, |out| field_codecs::write_sender(out, &message.sender));
     out.write_section(TAG_EXCHANGE_ID, |out| out.write_u32(message.exchange));
+    if message.is_compressed {
+        compression::write_body(out, &message.body);
+    } else {
+        write_body(out, &message.body);
+    }
 }
 
-/// Writes all sections of `message`. Every branch must write its sections in ascending tag order.
-fn write_sections(out: &mut Writer, message: &Message) {
-    write_common_sections(out, message);
-    match &message.body {
+/// Writes the sections of `body`. Every branch must write its sections in ascending tag order.
+fn write_body(out: &mut Writer, body: &Body) {
+    match body {
         Body::Syn(syn) => write_syn(out, syn),
         Body::Ack(ack) => write_ack(out, ack),
         Body::Ack2(batch) => write_ack2(out, batch),
@@ -425,9 +348,12 @@ fn write_sections(out: &mut Writer, message: &Message) {
                 fetch.window.as_slice(),
                 field_codecs::write_optional_digest_window,
             );
+            write_flag_section(out, TAG_ACCEPTS_COMPRESSION, fetch.accepts_compression);
+            transfer_section::write_request(out, &fetch.transfer);
         }
         Body::FetchPieces(request) => {
             out.write_section(TAG_PIECES, |out| field_codecs::write_piece_request(out, request));
+            transfer_section::write_request(out, &request.transfer);
         }
         Body::Piece(piece) => out.write_section(TAG_PIECES, |out| field_codecs::write_piece(out, piece)),
         Body::NameQuery(process_id) => out.write_section(TAG_NAME_HOLDER, |out| out.write_u64(process_id.0)),
@@ -441,6 +367,10 @@ fn write_sections(out: &mut Writer, message: &Message) {
         Body::ConnectivityCheck(padding) => padding::write_padding(out, *padding),
         Body::ConnectivityResponse(response) => write_connectivity_response(out, response),
         Body::Watch | Body::Unwatch => {}
+        Body::HealthNotice(notice) => health_notice::write_sections(out, notice),
+        Body::Transfer(section) => {
+            out.write_section(TAG_TRANSFER, |out| transfer_section::write_response(out, section));
+        }
     }
 }
 
@@ -504,6 +434,9 @@ fn write_ack(out: &mut Writer, ack: &Ack) {
     unreachable_flags::write_unreachable_flags(out, &ack.deltas);
     write_section_if_nonempty(out, TAG_OUTDATED_OWNERS, &ack.outdated, write_digest_entries);
     write_flag_section(out, TAG_ACCEPTS_WATCH, ack.accepts_watch);
+    if let Some(notice) = &ack.health_notice {
+        health_notice::write_sections(out, notice);
+    }
 }
 
 fn write_ack2(out: &mut Writer, batch: &DeltaBatch) {
@@ -591,45 +524,35 @@ fn write_section_if_nonempty<T>(
 }
 
 /// Decodes a message whose integrity has already been verified, from its three header bytes and its sections.
-fn read_envelope(
+fn read_message(
     &[version, highest_version, kind]: &[u8; 3],
     sections: Reader<'_>,
     max_expanded_len: usize,
-) -> Result<Envelope, WireError> {
+) -> Result<Message, WireError> {
     if highest_version < version {
         return Err(WireError::Malformed("a protocol version that its own sender does not support"));
     }
     let mut sections = SectionReader(sections);
-    let mut envelope = Envelope::from(read_message(kind, &mut sections)?);
-    if kind == KIND_FETCH {
-        envelope.accepts_compression = sections.read_optional(TAG_ACCEPTS_COMPRESSION, |_| Ok(()))?.is_some();
-    }
-    if envelope.message.body == Body::Ack2(DeltaBatch::default()) {
-        let read_batch = |content: &mut Reader<'_>| compression::read_batch(content, max_expanded_len);
-        if let Some((body, transfer)) = sections.read_optional(TAG_COMPRESSED_BATCH, read_batch)? {
-            envelope.message.body = body;
-            envelope.transfer = transfer;
-            envelope.is_compressed = true;
-        } else {
-            envelope.health_notice = health_notice::read_sections(&mut sections)?;
-        }
-    } else if kind == KIND_ACK {
-        envelope.health_notice = health_notice::read_ack_section(&mut sections)?;
-    }
-    if !envelope.is_compressed && envelope.health_notice.is_none() {
-        envelope.transfer = read_transfer_section(&mut sections, &envelope.message.body)?;
-    }
-    sections.skip_unknown_sections()?;
-    Ok(envelope)
-}
-
-fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, WireError> {
     let sender = sections.read_required(TAG_SENDER, field_codecs::read_sender)?;
     let exchange = sections.read_required(TAG_EXCHANGE_ID, Reader::read_u32)?;
+    let expanded_body = if kind == KIND_ACK2 {
+        sections.read_optional(TAG_COMPRESSED_BATCH, |content| {
+            compression::read_body(content, max_expanded_len)
+        })?
+    } else {
+        None
+    };
+    let is_compressed = expanded_body.is_some();
+    let body = expanded_body.map_or_else(|| read_body(kind, &mut sections), Ok)?;
+    sections.skip_unknown_sections()?;
+    Ok(Message { sender, exchange, body, is_compressed })
+}
+
+fn read_body(kind: u8, sections: &mut SectionReader<'_>) -> Result<Body, WireError> {
     let mut body = match kind {
         KIND_SYN | KIND_PULL => Body::Syn(read_syn(sections, kind == KIND_PULL)?),
         KIND_ACK => Body::Ack(read_ack(sections)?),
-        KIND_ACK2 => Body::Ack2(read_ack2(sections)?),
+        KIND_ACK2 => read_ack2(sections)?,
         KIND_PUSH => Body::Push(Push {
             summary: Summary(sections.read_required(TAG_DIGEST_SUMMARY, Reader::read_u64)?),
             heartbeats: sections.read_optional_list(TAG_HEARTBEATS, field_codecs::read_heartbeats)?,
@@ -660,13 +583,8 @@ fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, W
         KIND_PROBE_REPORT => Body::ProbeReport(
             sections.read_required(TAG_FAILURE_EVIDENCE, field_codecs::read_single_evidence)?,
         ),
-        KIND_FETCH => Body::Fetch(Fetch {
-            digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
-            window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
-        }),
-        KIND_FETCH_PIECES => {
-            Body::FetchPieces(sections.read_required(TAG_PIECES, field_codecs::read_piece_request)?)
-        }
+        KIND_FETCH => Body::Fetch(read_fetch(sections)?),
+        KIND_FETCH_PIECES => Body::FetchPieces(read_fetch_pieces(sections)?),
         KIND_PIECE => Body::Piece(sections.read_required(TAG_PIECES, field_codecs::read_piece)?),
         KIND_NAME_QUERY => {
             Body::NameQuery(ProcessId(sections.read_required(TAG_NAME_HOLDER, Reader::read_u64)?))
@@ -690,10 +608,26 @@ fn read_message(kind: u8, sections: &mut SectionReader<'_>) -> Result<Message, W
     if let Body::Ack(ack) = &mut body {
         ack.outdated = sections.read_optional_list(TAG_OUTDATED_OWNERS, read_digest_entries)?;
         ack.accepts_watch = sections.read_optional(TAG_ACCEPTS_WATCH, |_| Ok(()))?.is_some();
+        ack.health_notice = health_notice::read_ack_section(sections)?;
     } else if let Body::Rumor(rumor) = &mut body {
         rumor.crashed = sections.read_optional(TAG_CRASHED_NODE, field_codecs::read_digest_entry)?;
     }
-    Ok(Message { sender, exchange, body })
+    Ok(body)
+}
+
+fn read_fetch(sections: &mut SectionReader<'_>) -> Result<Fetch, WireError> {
+    Ok(Fetch {
+        digest_entries: sections.read_optional_list(TAG_DIGEST_ENTRIES, read_digest_entries)?,
+        window: sections.read_optional(TAG_DIGEST_WINDOW, field_codecs::read_digest_window)?,
+        accepts_compression: sections.read_optional(TAG_ACCEPTS_COMPRESSION, |_| Ok(()))?.is_some(),
+        transfer: sections.read_optional(TAG_TRANSFER, transfer_section::read_request)?.unwrap_or_default(),
+    })
+}
+
+fn read_fetch_pieces(sections: &mut SectionReader<'_>) -> Result<FetchPieces, WireError> {
+    let request = sections.read_required(TAG_PIECES, field_codecs::read_piece_request)?;
+    let transfer = sections.read_optional(TAG_TRANSFER, transfer_section::read_request)?.unwrap_or_default();
+    Ok(FetchPieces { transfer, ..request })
 }
 
 fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
@@ -711,18 +645,26 @@ fn read_ack(sections: &mut SectionReader<'_>) -> Result<Ack, WireError> {
         write_quota: sections.read_optional(TAG_WRITE_QUOTA, field_codecs::read_quota)?,
         missing: sections.read_optional_list(TAG_FINGERPRINTS, field_codecs::read_fingerprint_list)?,
         newcomer: sections.read_optional(TAG_JOIN_STATUS, field_codecs::read_join_status)?,
-        // These sections follow the verdicts, so `read_message` reads them.
+        // These sections follow the verdicts, so `read_body` reads them.
         outdated: Vec::new(),
         accepts_watch: false,
+        health_notice: None,
     })
 }
 
-fn read_ack2(sections: &mut SectionReader<'_>) -> Result<DeltaBatch, WireError> {
-    Ok(DeltaBatch {
+/// Reads a batch of deltas, or the one section that an ACK2 may have instead.
+fn read_ack2(sections: &mut SectionReader<'_>) -> Result<Body, WireError> {
+    if let Some(notice) = health_notice::read_sections(sections)? {
+        return Ok(Body::HealthNotice(notice));
+    }
+    if let Some(section) = sections.read_optional(TAG_TRANSFER, transfer_section::read_response)? {
+        return Ok(Body::Transfer(section));
+    }
+    Ok(Body::Ack2(DeltaBatch {
         deltas: sections.read_optional_list(TAG_DELTAS, field_codecs::read_deltas)?,
         oversized: sections.read_optional_list(TAG_OVERSIZED_OWNERS, read_digest_entries)?,
         is_far_behind: sections.read_optional(TAG_STREAM_ADVISED, |_| Ok(()))?.is_some(),
-    })
+    }))
 }
 
 fn read_syn(sections: &mut SectionReader<'_>, is_pull: bool) -> Result<Syn, WireError> {

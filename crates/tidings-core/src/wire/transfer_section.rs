@@ -7,7 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Reader, WireError, Writer, field_codecs};
+use super::{Reader, TAG_TRANSFER, WireError, Writer, field_codecs};
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk, MAX_CATCH_UP_BYTES};
 use crate::types::key_value::Key;
@@ -26,43 +26,41 @@ const KIND_CONGESTED: u8 = 4;
 
 /// The identifier of a fetch within the fetching node. Ids are never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FetchId(pub u64);
+pub struct FetchId(pub u64);
 
-/// The content of the section. A request is part of a FETCH or FETCH_PIECES, and the rest of an empty ACK2.
+/// The content of the section in an otherwise empty ACK2.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum TransferSection {
-    Request(TransferRequest),
+pub enum TransferSection {
+    /// A part of a delta that is too large for one frame.
     Chunk(Box<DeltaChunk>),
+    /// How much of a fetch has arrived.
     Progress(Progress),
     /// The source is serving other peers, so the receiver should end `fetch` and not ask again for `delay`.
     Wait {
+        /// The fetch to end.
         fetch: FetchId,
+        /// The time before the next request.
         delay: Duration,
     },
     /// The sender's link is full, so the receiver should send it fewer rumors and retries.
     Congested,
 }
 
-impl TransferSection {
-    pub(crate) fn as_request(&self) -> Option<&TransferRequest> {
-        if let Self::Request(request) = self { Some(request) } else { None }
-    }
-}
-
-/// Says that the fetching node accepts chunks, reports its progress and can be told to wait.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TransferRequest {
-    pub fetch: FetchId,
-    pub chunks: ChunkRequest,
+/// The content of the section in a FETCH or FETCH_PIECES. The default is encoded as no section, and serves the
+/// empty FETCH with which a connectivity check tests a stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TransferRequest {
+    pub(crate) fetch: FetchId,
+    pub(crate) chunks: ChunkRequest,
 }
 
 /// A receiver's report to its source, from which socket buffers would hide the speed of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Progress {
-    pub fetch: FetchId,
+pub struct Progress {
+    pub(crate) fetch: FetchId,
     /// The bytes that have arrived since the fetch started.
-    pub bytes: usize,
-    pub is_complete: bool,
+    pub(crate) bytes: usize,
+    pub(crate) is_complete: bool,
 }
 
 /// One step of a source's response about one owner.
@@ -117,19 +115,25 @@ impl TransferPart {
     }
 }
 
-pub(super) fn write_section(out: &mut Writer, section: &TransferSection) {
-    match section {
-        TransferSection::Request(TransferRequest { fetch, chunks }) => {
-            out.write_varint(fetch.0);
-            out.write_u8(chunks.wants_whole_deltas.into());
-            for cursor in &chunks.cursors {
-                out.write_u64(cursor.owner.0);
-                for number in [cursor.generation.0, cursor.base.0, cursor.through.0] {
-                    out.write_varint(number);
-                }
-                write_optional_key(out, Some(&cursor.last_key));
+pub(super) fn write_request(out: &mut Writer, request: &TransferRequest) {
+    if *request == TransferRequest::default() {
+        return;
+    }
+    out.write_section(TAG_TRANSFER, |out| {
+        out.write_varint(request.fetch.0);
+        out.write_u8(request.chunks.wants_whole_deltas.into());
+        for cursor in &request.chunks.cursors {
+            out.write_u64(cursor.owner.0);
+            for number in [cursor.generation.0, cursor.base.0, cursor.through.0] {
+                out.write_varint(number);
             }
+            write_optional_key(out, Some(&cursor.last_key));
         }
+    });
+}
+
+pub(super) fn write_response(out: &mut Writer, section: &TransferSection) {
+    match section {
         TransferSection::Chunk(chunk) => {
             out.write_u8(KIND_CHUNK);
             write_chunk(out, chunk);
@@ -150,7 +154,7 @@ pub(super) fn write_section(out: &mut Writer, section: &TransferSection) {
 }
 
 /// Reads the section of a FETCH or FETCH_PIECES.
-pub(super) fn read_request(reader: &mut Reader<'_>) -> Result<TransferSection, WireError> {
+pub(super) fn read_request(reader: &mut Reader<'_>) -> Result<TransferRequest, WireError> {
     let fetch = FetchId(reader.read_varint()?);
     let mut chunks = ChunkRequest { wants_whole_deltas: read_flag(reader)?, cursors: Vec::new() };
     while !reader.is_empty() && chunks.cursors.len() < MAX_CURSORS {
@@ -162,7 +166,7 @@ pub(super) fn read_request(reader: &mut Reader<'_>) -> Result<TransferSection, W
             last_key: read_optional_key(reader)?.ok_or(WireError::Malformed("a cursor without a key"))?,
         });
     }
-    Ok(TransferSection::Request(TransferRequest { fetch, chunks }))
+    Ok(TransferRequest { fetch, chunks })
 }
 
 /// Reads the section of an ACK2.

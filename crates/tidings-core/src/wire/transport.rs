@@ -57,8 +57,8 @@ pub enum Transmit {
         /// The message to encode and send.
         message: Message,
     },
-    /// Close a stream after all its pending messages are written. The node sends nothing more on the stream,
-    /// and the driver need not report that the stream ended.
+    /// Close a stream after all its pending messages are written, and stop reading from it. The driver need
+    /// not report that the stream ended.
     Close {
         /// The id of the stream to close.
         stream: StreamId,

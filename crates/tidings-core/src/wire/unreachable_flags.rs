@@ -42,6 +42,7 @@ pub(super) fn read_unreachable_flags(
         | Body::Refusal(_)
         | Body::IndirectProbe(_)
         | Body::ProbeReport(_) => return Ok(()),
+        Body::HealthNotice(_) | Body::Transfer(_) => return Ok(()),
         Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => return Ok(()),
         Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Reply(_) | Body::Receipt(_) => return Ok(()),
         Body::ConnectivityCheck(_) | Body::ConnectivityResponse(_) | Body::Watch | Body::Unwatch => {

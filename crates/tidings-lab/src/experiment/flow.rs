@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, Key, NodeId, Value};
 use tidings_world::{NodeIndex, Simulation, StreamFault};
 

@@ -107,7 +107,7 @@ fn start_cluster_with_new_node(
         rng,
     );
     let seed = nodes[rng.gen_below(node_count)];
-    let new_node = sim.start("newcomer", sim_cluster_setup::config_without_rumors(), &[seed]);
+    let new_node = sim.start("newcomer", sim.core(seed).config().clone(), &[seed]);
     (sim, nodes, new_node)
 }
 

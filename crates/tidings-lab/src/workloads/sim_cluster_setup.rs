@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Config, ExtendedConfig, RumorSpread};
+use tidings_core::{Config, RumorSpread};
 use tidings_world::{NodeIndex, PerMille, Simulation};
 
 use crate::models::rng::LabRng;
@@ -30,10 +30,8 @@ pub(crate) fn start_converged_cluster(
     let mut sim = Simulation::new(rng.next_u64());
     sim.network.latency = (GOSSIP_INTERVAL / 10, GOSSIP_INTERVAL / 10);
     // Like rumors, health notices travel between the rounds, which some experiments measure alone.
-    let mut extended_config = ExtendedConfig::default();
-    extended_config.health_notices = config.mongering != RumorSpread::Off;
-    sim.set_extended_config(extended_config);
-    let nodes = sim.start_warm(node_count, config);
+    let config = Config { health_notices: config.mongering != RumorSpread::Off, ..config.clone() };
+    let nodes = sim.start_warm(node_count, &config);
     // The random fraction of an interval keeps the experiment from starting in phase with the gossip rounds.
     let phase = GOSSIP_INTERVAL * u32::try_from(rng.gen_below(1_000)).unwrap_or(0) / 1_000;
     sim.run(3 * GOSSIP_INTERVAL + phase);

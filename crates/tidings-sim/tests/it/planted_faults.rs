@@ -3,7 +3,7 @@
 //! For each promise in PROTOCOL.md, a fault that violates it is planted in the core, and a randomly generated
 //! scenario must expose that fault within 1,500 seeds. Test names start with the promise's number.
 
-use tidings_core::{PlantedFault, plant};
+use tidings_core::internal::{PlantedFault, plant};
 use tidings_sim::internal::{Promise, generate_scenario};
 use tidings_sim::scenario::Scenario;
 

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidings_core::internal::{Replica, SimulatorHooks};
 use tidings_core::{
-    Event, EventKind, Gossiper, Key, Moment, NodeId, Replica, Request, RequestId, RequestOutcome, Revision,
-    Value, Version,
+    Event, EventKind, Gossiper, Key, Moment, NodeId, Request, RequestId, RequestOutcome, Revision, Value,
+    Version,
 };
 
 use super::ground_truth::OwnerHistory;

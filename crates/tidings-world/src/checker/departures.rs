@@ -3,6 +3,7 @@
 //! A leaving node is checked when it finishes leaving. The other nodes are checked at the end of the
 //! convergence phase.
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Gossiper, MemberState, Moment, NodeId};
 
 use super::{Checker, Promise};
@@ -119,7 +120,8 @@ impl Simulation {
         running: &[NodeIndex],
     ) -> Option<String> {
         let core = self.core(node_index);
-        let known_generation = |core: &Gossiper, id| core.replica(id).map(tidings_core::Replica::generation);
+        let known_generation =
+            |core: &Gossiper, id| core.replica(id).map(tidings_core::internal::Replica::generation);
         let is_missed = |id: &&NodeId| {
             let knows_departure =
                 |peer: &&NodeIndex| self.core(**peer).member_state(**id) == Some(MemberState::Departed);

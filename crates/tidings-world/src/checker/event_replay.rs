@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use tidings_core::internal::Replica;
 use tidings_core::{
-    Event, EventKind, Generation, Gossiper, Key, MemberState, Moment, NodeState, Replica, Value, Version,
+    Event, EventKind, Generation, Gossiper, Key, MemberState, Moment, NodeState, Value, Version,
 };
 
 use super::replicas::visible_entries;

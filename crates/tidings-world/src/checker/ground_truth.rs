@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use tidings_core::internal::{HeartbeatState, Replica, SimulatorHooks};
 use tidings_core::{
-    Entry, Generation, Gossiper, Heartbeat, HeartbeatState, Key, Lifetime, Moment, NodeId, NodeName, Replica,
-    Value, Version,
+    Entry, Generation, Gossiper, Heartbeat, Key, Lifetime, Moment, NodeId, NodeName, Value, Version,
 };
 
 use super::change_requests::{ACK_KEY_PREFIX, RequestedChangeCounts};

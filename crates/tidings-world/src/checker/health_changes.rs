@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Generation, Gossiper, Key, MemberState, Moment, NodeId, NodeName, RumorSpread, Version};
 
 use super::allowances::Allowance;

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidings_core::{Body, Generation, Gossiper, MemberState, Message, Moment, NodeId, Version};
+use tidings_core::internal::{Body, MessageParts, SimulatorHooks};
+use tidings_core::{Generation, Gossiper, MemberState, Message, Moment, NodeId, Version};
 
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -48,14 +49,14 @@ impl Checker {
         message: &Message,
     ) {
         let Some(core) = &node.core else { return };
-        if matches!(message.body, Body::Syn(_)) && !core.has_joined() {
-            self.joining_nodes_by_exchange.insert(message.exchange, node_index);
-        } else if matches!(message.body, Body::Ack(_))
+        if matches!(message.body(), Body::Syn(_)) && !core.has_joined() {
+            self.joining_nodes_by_exchange.insert(message.exchange(), node_index);
+        } else if matches!(message.body(), Body::Ack(_))
             && core.has_joined()
-            && let Some(&joining_node) = self.joining_nodes_by_exchange.get(&message.exchange)
+            && let Some(&joining_node) = self.joining_nodes_by_exchange.get(&message.exchange())
         {
             let attempt = &mut self.node_observations_mut(joining_node).join_attempt;
-            attempt.exchanges_acked_by_joined_peers.push(message.exchange);
+            attempt.exchanges_acked_by_joined_peers.push(message.exchange());
             attempt
                 .peer_revisions_at_reply
                 .entry((node_index, node.boot_count))
@@ -67,14 +68,14 @@ impl Checker {
     pub(crate) fn record_join_ack_received(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         let is_ack_reliable = self.assumptions.is_believed && self.assumptions.is_prompt;
         let attempt = &mut self.node_observations_mut(node_index).join_attempt;
-        let Body::Ack(ack) = &message.body else { return };
+        let Body::Ack(ack) = message.body() else { return };
         if ack.newcomer.is_some() {
-            attempt.joined_peer_acks.remove(&message.sender.id);
+            attempt.joined_peer_acks.remove(&message.sender().id);
         } else if is_ack_reliable
             && !attempt.has_joined
-            && attempt.exchanges_acked_by_joined_peers.contains(&message.exchange)
+            && attempt.exchanges_acked_by_joined_peers.contains(&message.exchange())
         {
-            attempt.joined_peer_acks.insert(message.sender.id, now);
+            attempt.joined_peer_acks.insert(message.sender().id, now);
         }
     }
 

@@ -6,10 +6,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Event, EventKind, Generation, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, MemberState,
-    Message, Moment, NodeId,
-};
+use tidings_core::internal::{Body, HeartbeatEntry, HeartbeatState, MessageParts, SimulatorHooks};
+use tidings_core::{Event, EventKind, Generation, Gossiper, Heartbeat, MemberState, Message, Moment, NodeId};
 
 use super::allowances::Allowance;
 use super::{Checker, NodeObservations, Promise};
@@ -389,13 +387,14 @@ impl Checker {
     /// Checks that no heartbeat in `message` is higher than the heartbeat that its owner really reached
     /// (promise F5).
     pub(super) fn check_sent_heartbeats(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
-        let heartbeats: &[HeartbeatEntry] = match &message.body {
+        let heartbeats: &[HeartbeatEntry] = match message.body() {
             Body::Syn(syn) => &syn.heartbeats,
             Body::Ack(ack) => &ack.heartbeats,
             Body::Push(push) => &push.heartbeats,
             Body::IndirectProbe(evidence) | Body::ProbeReport(evidence) => {
                 std::slice::from_ref(&evidence.heartbeat)
             }
+            Body::HealthNotice(_) | Body::Transfer(_) => &[],
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
             Body::NameQuery(_)
             | Body::NameQueryResponse(_)

@@ -4,7 +4,8 @@
 //! At startup, a process asks its peers whether its name is in use. It is a replacement if peers reported the
 //! previous holder of the name as gone, and none reported that holder as live.
 
-use tidings_core::{Body, Generation, Gossiper, Message, Moment, NameHolder};
+use tidings_core::internal::{Body, MessageParts, NameHolder};
+use tidings_core::{Generation, Gossiper, Message, Moment};
 
 use super::{Checker, Promise};
 use crate::sim_node::NodeIndex;
@@ -30,7 +31,7 @@ impl Checker {
     /// Records `message` if it replies to a starting node's question whether its name is in use. Called just
     /// before `message` is delivered.
     pub(super) fn record_name_check_reply(&mut self, node_index: NodeIndex, message: &Message) {
-        let Body::NameQueryResponse(name_holder) = &message.body else { return };
+        let Body::NameQueryResponse(name_holder) = message.body() else { return };
         let takeover = &mut self.node_observations_mut(node_index).name_takeover;
         if !takeover.has_finished_name_check {
             takeover.predecessor_reported_live |= matches!(name_holder, NameHolder::At(_));

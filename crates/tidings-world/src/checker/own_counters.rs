@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Delta, DigestEntry, Evidence, Generation, Heartbeat, HeartbeatEntry, HeartbeatState, Message,
-    Moment, NodeId, Version,
+use tidings_core::internal::{
+    Body, Delta, DigestEntry, Evidence, HeartbeatEntry, HeartbeatState, MessageParts,
 };
+use tidings_core::{Generation, Heartbeat, Message, Moment, NodeId, Version};
 
 use super::{Checker, Promise};
 use crate::sim_node::NodeIndex;
@@ -75,7 +75,7 @@ impl Checker {
         else {
             return;
         };
-        record.generation_claims.was_generation_refused |= matches!(message.body, Body::Refusal(_));
+        record.generation_claims.was_generation_refused |= matches!(message.body(), Body::Refusal(_));
         for_each_mention_of_node(message, own_id, &mut |generation, heartbeat, version| {
             let claims = &mut record.generation_claims;
             if generation > own_heartbeat.generation
@@ -145,10 +145,11 @@ fn for_each_mention_of_node(
         &[Evidence],
         &[DigestEntry],
         &[Delta],
-    ) = match &message.body {
+    ) = match message.body() {
         Body::Syn(syn) => (&syn.heartbeats, &syn.evidence, &syn.digest_entries, &[]),
         Body::Ack(ack) => (&ack.heartbeats, &ack.evidence, &ack.digest_entries, &ack.deltas),
         Body::Ack2(ack2) => (&[], &[], &[], &ack2.deltas),
+        Body::HealthNotice(_) | Body::Transfer(_) => (&[], &[], &[], &[]),
         Body::Push(push) => (&push.heartbeats, &push.evidence, &push.digest_entries, &push.deltas),
         Body::Rumor(rumor) => (&[], &rumor.evidence, &rumor.digest_entries, &rumor.deltas),
         Body::RumorRequest(requested_entries) => (&[], &[], requested_entries, &[]),
@@ -167,11 +168,12 @@ fn for_each_mention_of_node(
         | Body::Watch
         | Body::Unwatch => (&[], &[], &[], &[]),
     };
-    let (window, large_owner_entries): (_, &[DigestEntry]) = match &message.body {
+    let (window, large_owner_entries): (_, &[DigestEntry]) = match message.body() {
         Body::Syn(syn) => (syn.window.as_ref(), &[]),
         Body::Push(push) => (push.window.as_ref(), &push.oversized),
         Body::Ack(ack) => (None, &ack.oversized),
         Body::Ack2(ack2) => (None, &ack2.oversized),
+        Body::HealthNotice(_) | Body::Transfer(_) => (None, &[]),
         Body::Fetch(fetch) => (fetch.window.as_ref(), &[]),
         Body::IndirectProbe(_) | Body::ProbeReport(_) | Body::FetchPieces(_) | Body::Piece(_) => (None, &[]),
         Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Refusal(_) => (None, &[]),

@@ -6,10 +6,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, DeltaSpan, Event, EventKind, Generation, Gossiper, HeartbeatState, Key, Message, Moment, NodeId,
-    Replica, Value, Version,
-};
+use tidings_core::internal::{Body, DeltaSpan, HeartbeatState, MessageParts, Replica, SimulatorHooks};
+use tidings_core::{Event, EventKind, Generation, Gossiper, Key, Message, Moment, NodeId, Value, Version};
 
 use super::event_replay::StateFromEvents;
 use super::ground_truth::IncarnationHistory;
@@ -72,12 +70,13 @@ impl Checker {
     pub(crate) fn on_message_received(&mut self, now: Moment, node_index: NodeIndex, message: &Message) {
         self.record_claims_about_receiver(now, node_index, message);
         self.record_name_check_reply(node_index, message);
-        let all_evidence = match &message.body {
+        let all_evidence = match message.body() {
             Body::Syn(syn) => syn.evidence.as_slice(),
             Body::Ack(ack) => &ack.evidence,
             Body::Push(push) => &push.evidence,
             Body::Rumor(rumor) => &rumor.evidence,
             Body::ProbeReport(evidence) | Body::IndirectProbe(evidence) => std::slice::from_ref(evidence),
+            Body::HealthNotice(_) | Body::Transfer(_) => &[],
             Body::Ack2(_) | Body::Fetch(_) | Body::FetchPieces(_) | Body::Piece(_) => &[],
             Body::NameQuery(_) | Body::NameQueryResponse(_) | Body::Refusal(_) | Body::RumorRequest(_) => &[],
             Body::Reply(_)
@@ -87,9 +86,10 @@ impl Checker {
             | Body::Watch
             | Body::Unwatch => &[],
         };
-        let deltas = match &message.body {
+        let deltas = match message.body() {
             Body::Ack(ack) => ack.deltas.as_slice(),
             Body::Ack2(ack2) => &ack2.deltas,
+            Body::HealthNotice(_) | Body::Transfer(_) => &[],
             Body::Push(push) => &push.deltas,
             Body::Rumor(rumor) => &rumor.deltas,
             Body::Syn(_)
@@ -115,7 +115,7 @@ impl Checker {
         }
         let record = self.node_observations_mut(node_index);
         let acquittals = all_evidence.iter().filter(|evidence| evidence.accusers.is_empty());
-        for id in acquittals.map(|evidence| evidence.heartbeat.id).chain([message.sender.id]) {
+        for id in acquittals.map(|evidence| evidence.heartbeat.id).chain([message.sender().id]) {
             if let Some(observed) = record
                 .observed_members
                 .get_mut(&id)
@@ -125,7 +125,7 @@ impl Checker {
             }
         }
         record.replicas_to_recheck.extend(deltas.iter().map(|delta| delta.owner));
-        if let Body::Piece(piece) = &message.body {
+        if let Body::Piece(piece) = message.body() {
             record.replicas_to_recheck.push(piece.digest_entry.id);
         }
         record.needs_own_state_check |= deltas.iter().any(|delta| Some(delta.owner) == record.node_id);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Generation, Key, MemberState, Moment, Version};
 
 use super::allowances::Allowance;
@@ -274,7 +275,7 @@ impl Simulation {
 mod tests {
     use std::num::NonZeroU32;
 
-    use tidings_core::{Config, ExtendedConfig};
+    use tidings_core::Config;
 
     use super::*;
     use crate::{Links, PausedDelivery, ballast};
@@ -288,11 +289,8 @@ mod tests {
     fn cluster_with_backlog(has_health_notices: bool) -> Simulation {
         let mut sim = Simulation::new(1);
         sim.enable_checker();
-        let mut extended_config = ExtendedConfig::default();
-        extended_config.health_notices = has_health_notices;
-        sim.set_extended_config(extended_config);
         for name in ["owner", "viewer", "bystander"] {
-            sim.start(name, Config::new("test"), &[OWNER]);
+            sim.start(name, Config { health_notices: has_health_notices, ..Config::new("test") }, &[OWNER]);
         }
         sim.set(OWNER, "service/web/1", "passing");
         sim.run(10 * SECOND);

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{Body, Config, Generation, Gossiper, Message, Moment, Rumor, RumorSpread, Version};
+use tidings_core::internal::{Body, MessageParts, Rumor, SimulatorHooks};
+use tidings_core::{Config, Generation, Gossiper, Message, Moment, RumorSpread, Version};
 
 use super::{Checker, Promise};
 use crate::sim_node::{NodeIndex, SimNode};
@@ -138,8 +139,8 @@ const MAX_WATCHED_NODES: usize = 5;
 /// Returns whether `message` is an ACK2 that answers no request, or asks for the receipt of such messages.
 fn is_part_of_direct_push(config: &Config, message: &Message) -> bool {
     let is_ring = matches!(config.mongering, RumorSpread::Ring { .. });
-    matches!(&message.body, Body::Ack2(batch) if message.exchange == 0 && !batch.deltas.is_empty())
-        || matches!(&message.body, Body::Rumor(rumor) if is_ring && rumor.wants_feedback)
+    matches!(message.body(), Body::Ack2(batch) if message.exchange() == 0 && !batch.deltas.is_empty())
+        || matches!(message.body(), Body::Rumor(rumor) if is_ring && rumor.wants_feedback)
 }
 
 impl Checker {
@@ -161,16 +162,16 @@ impl Checker {
         }
         self.check_sent_heartbeats(now, node_index, message);
         self.check_generation_saved(now, node_index, node, message);
-        if matches!(&message.body, Body::Rumor(rumor) if !rumor.evidence.is_empty()) {
+        if matches!(message.body(), Body::Rumor(rumor) if !rumor.evidence.is_empty()) {
             self.check_failure_broadcast_rate(now, node_index, node);
-        } else if matches!(&message.body, Body::Rumor(rumor) if rumor.crashed.is_some()) {
+        } else if matches!(message.body(), Body::Rumor(rumor) if rumor.crashed.is_some()) {
             self.check_crash_report_rate(now, node_index);
         } else if is_part_of_direct_push(&node.config, message) {
             self.check_direct_push_rate(now, node_index, node);
-        } else if matches!(message.body, Body::Rumor(_) | Body::RumorRequest(_)) {
+        } else if matches!(message.body(), Body::Rumor(_) | Body::RumorRequest(_)) {
             self.check_rumor_rate_limits(now, node_index, node, message);
         }
-        if matches!(message.body, Body::Syn(_) | Body::Push(_)) {
+        if matches!(message.body(), Body::Syn(_) | Body::Push(_)) {
             let interval = node.config.interval;
             let leave_allowance =
                 if self.node_observations_mut(node_index).is_leaving { MAX_LEAVE_MESSAGES } else { 0 };
@@ -193,7 +194,7 @@ impl Checker {
     /// Checks that a node's direct pushes stay within their budget, plus the fiftieth that it may spend in advance,
     /// plus the last push, which goes to every peer with a request for a receipt (promise B3).
     fn check_direct_push_rate(&mut self, now: Moment, node_index: NodeIndex, node: &SimNode) {
-        let budget = node.extended_config.push_datagrams;
+        let budget = node.config.push_datagrams;
         let peer_count = u32::try_from(self.node_observations.len() - 1).unwrap_or(u32::MAX);
         let last_push = 2 * peer_count.min(MAX_DIRECT_PEERS);
         let max_datagrams = if budget == 0 { 0 } else { budget + budget / 50 + last_push };
@@ -257,7 +258,7 @@ impl Checker {
         let rumor_budget = node.config.rumor_datagrams;
         let topic_budget = node.config.topic_datagrams;
         let rates = &mut self.node_observations_mut(node_index).send_rates;
-        let (counter, budget) = if let Body::Rumor(rumor) = &message.body {
+        let (counter, budget) = if let Body::Rumor(rumor) = message.body() {
             if rumor.is_of_topics {
                 (&mut rates.topic_rumors_sent, 2 * topic_budget)
             } else {
@@ -274,9 +275,9 @@ impl Checker {
                  {max_datagrams}"
             );
             self.record_violation(Promise::B3, now, node_index, description);
-        } else if let Body::Rumor(rumor) = &message.body
+        } else if let Body::Rumor(rumor) = message.body()
             && !rumor.is_of_topics
-            && message.exchange != 0
+            && message.exchange() != 0
         {
             self.node_observations_mut(node_index).send_rates.general_rumors_in_step.push(rumor.clone());
         }
@@ -387,7 +388,7 @@ impl Checker {
         if !node.config.durable {
             return;
         }
-        let generation = message.sender.heartbeat.generation;
+        let generation = message.sender().heartbeat.generation;
         let highest_sent = &mut self.node_observations_mut(node_index).highest_sent_generation;
         *highest_sent = (*highest_sent).max(generation);
         let saved_generation = node.state_on_disk.as_ref().map(|disk| disk.generation).unwrap_or_default();

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Generation, Gossiper, MemberState, Moment, NodeId, SharedRecord, SharedWriteState};
 
 use super::{Checker, Promise, max_convergence_rounds};

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidings_core::replication::StateSize;
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
-    Config, Delivery, Generation, Gossiper, MemberState, Moment, NodeId, Topic, TopicOverflow, Value, Version,
+    Config, Delivery, Generation, Gossiper, MemberState, Moment, NodeId, StateSize, Topic, TopicOverflow,
+    Value, Version,
 };
 
 use super::{Checker, Promise};

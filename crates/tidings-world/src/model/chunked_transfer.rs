@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use tidings_core::{Assembly, ChunkRequest, ShadowReplica};
+use tidings_core::internal::{Assembly, ChunkRequest, ShadowReplica};
 
 use super::memoized_core::{DeltaId, DeterministicBuildHasher, MemoizedCore, NOW, ReplicaId, index_to_u32};
 

@@ -3,7 +3,8 @@
 //!
 //! The history is the ground truth against which the invariants check all replicas.
 
-use tidings_core::{Entry, Generation, Key, Moment, Replica, Value, Version};
+use tidings_core::internal::Replica;
+use tidings_core::{Entry, Generation, Key, Moment, Value, Version};
 
 use super::memoized_core::{MemoizedCore, ReplicaId};
 use super::{Bounds, GcRaisePolicy};

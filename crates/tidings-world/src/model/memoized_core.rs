@@ -11,10 +11,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
+use tidings_core::internal::{
+    ApplyOutcome, Body, ChunkRequest, Delta, DeltaBatch, DeltaChunk, HeartbeatState, Introduction,
+    MessageParts, Replica, Sender,
+};
 use tidings_core::{
-    ApplyOutcome, Body, ChunkRequest, Delta, DeltaBatch, DeltaChunk, Entry, Generation, Heartbeat,
-    HeartbeatState, Introduction, Key, Message, MessageCodec, Moment, NodeName, Replica, Sender, StateSize,
-    Value, Version,
+    Entry, Generation, Heartbeat, Key, Message, MessageCodec, Moment, NodeName, StateSize, Value, Version,
 };
 
 use super::key_owner::{KEYS, WriteId};
@@ -306,21 +308,20 @@ impl MemoizedCore {
     /// rejects it.
     pub(super) fn encode_and_intern_delta(&mut self, delta: Delta) -> Option<DeltaId> {
         let heartbeat = HeartbeatState { generation: delta.generation, heartbeat: Heartbeat(1) };
-        let sender = Sender { id: delta.owner, heartbeat: heartbeat, max: delta.max };
+        let sender = Sender { id: delta.owner, heartbeat, max: delta.max };
         let body = Body::Ack2(DeltaBatch { deltas: vec![delta.clone()], ..DeltaBatch::default() });
-        let bytes = self.codec.encode_envelope(&Message { sender, exchange: 0, body }.into());
+        let bytes = self.codec.encode(&Message::new(sender, 0, body));
         if let Some(&id) = self.delta_ids.get(&bytes) {
             return Some(id);
         }
-        let Ok(Message { body: Body::Ack2(DeltaBatch { deltas, .. }), .. }) =
-            self.codec.decode_envelope(&bytes, 0).map(|envelope| envelope.message)
-        else {
+        let Ok(message) = self.codec.decode(&bytes, 0) else {
             self.undecodable_delta_count += 1;
             return None;
         };
+        let deltas = message.body().transferred_deltas();
         assert_eq!(deltas, [delta], "a delta must survive encoding and decoding");
         let id = DeltaId(index_to_u32(self.deltas.len()));
-        self.deltas.extend(deltas);
+        self.deltas.extend_from_slice(deltas);
         self.delta_ids.insert(bytes, id);
         Some(id)
     }

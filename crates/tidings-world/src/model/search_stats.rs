@@ -1,7 +1,7 @@
 //! Coverage counters of the model checker. Tests use them to confirm that a search reaches the situations
 //! that it is meant to test.
 
-use tidings_core::{Delta, DeltaSpan};
+use tidings_core::internal::{Delta, DeltaSpan};
 
 use super::key_owner::{KeyChange, OwnerAction};
 use super::memoized_core::{CompactKeyEntry, CompactReplica, DeltaOutcome};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use tidings_core::{Delta, DeltaSpan};
+use tidings_core::internal::{Delta, DeltaSpan};
 
 use super::key_owner::{KEYS, KeyChange, OwnerAction};
 use super::memoized_core::{CompactKeyEntry, DeltaApplyResult, DeltaId, DeltaOutcome, MemoizedCore};

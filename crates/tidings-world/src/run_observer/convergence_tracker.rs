@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidings_core::MemberState;
+use tidings_core::internal::SimulatorHooks;
 
 use super::{Convergence, Disturbance};
 use crate::{NodeIndex, Simulation};

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{RequestOutcome, RoundTargets, UnansweredReason};
+use tidings_core::internal::RoundTargets;
+use tidings_core::{RequestOutcome, UnansweredReason};
 
 use crate::{NodeIndex, TrafficCounts};
 

@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use tidings_core::{Body, Message};
+use tidings_core::Message;
+use tidings_core::internal::{Body, MessageParts, SimulatorHooks};
 
 use super::Traffic;
 use crate::{NodeIndex, Simulation};
@@ -28,7 +29,7 @@ pub(crate) struct TrafficMeter {
 
 impl TrafficMeter {
     pub(crate) fn on_send(&mut self, message: &Message) {
-        self.pull_message_count += u64::from(matches!(&message.body, Body::Syn(syn) if syn.is_pull));
+        self.pull_message_count += u64::from(matches!(message.body(), Body::Syn(syn) if syn.is_pull));
     }
 
     pub(super) fn on_node_start(&mut self, sim: &Simulation, node_index: NodeIndex) {

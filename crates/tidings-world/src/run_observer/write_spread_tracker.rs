@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Generation, Gossiper, NodeId, Value, Version};
 
 use super::traffic_meter::TrafficMeter;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, Mode, NodeId};
 
 use super::{Action, Disturbance, LinkLimit, Measurements, Scenario, SharedWrite, Step, Topology};

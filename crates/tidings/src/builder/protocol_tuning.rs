@@ -137,7 +137,7 @@ impl Builder {
     /// both secrets and text that an eavesdropper can choose.
     #[must_use]
     pub fn compression(mut self, is_enabled: bool) -> Self {
-        self.extended_config.compression = is_enabled;
+        self.config.compression = is_enabled;
         self
     }
 
@@ -159,7 +159,7 @@ impl Builder {
     /// batches its writes for [`hold`](Self::hold).
     #[must_use]
     pub fn push_budget(mut self, datagrams_per_second: u32) -> Self {
-        self.extended_config.push_datagrams = datagrams_per_second;
+        self.config.push_datagrams = datagrams_per_second;
         self
     }
 

@@ -246,8 +246,7 @@ impl Builder {
         now: Time,
         peers: &SavedPeers,
     ) -> Result<Gossiper, Error> {
-        let mut core =
-            Gossiper::with_extended_config(config, self.extended_config.clone(), identity, rng_seed, now)?;
+        let mut core = Gossiper::new(config, identity, rng_seed, now)?;
         if self.neighbours.is_empty() {
             core.handle_remembered_peers(peers.addresses.clone());
         }

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Body, Message, WallClock};
+use tidings_core::internal::{Body, MessageParts};
+use tidings_core::{Message, WallClock};
 use tokio::time::Instant;
 
 use crate::runtime::clock;
@@ -59,7 +60,7 @@ impl ExchangeLog {
 
     /// Records a new exchange if the outgoing `message` is a SYN.
     pub(crate) fn on_message_sent(&mut self, address: SocketAddr, message: &Message) {
-        if !matches!(message.body, Body::Syn(_)) {
+        if !matches!(message.body(), Body::Syn(_)) {
             return;
         }
         let started_at = clock::wall_clock_now();
@@ -69,15 +70,16 @@ impl ExchangeLog {
         while self.entries.len() >= MAX_ENTRIES || self.entries.front().is_some_and(is_expired) {
             self.entries.pop_front();
         }
-        self.entries.push_back((message.exchange, Exchange { address, at: started_at, is_answered: false }));
+        self.entries
+            .push_back((message.exchange(), Exchange { address, at: started_at, is_answered: false }));
     }
 
     /// Marks an exchange as answered if the incoming `message` is its ACK or refusal.
     pub(crate) fn on_message_received(&mut self, message: &Message) {
-        if !matches!(message.body, Body::Ack(_) | Body::Refusal(_)) {
+        if !matches!(message.body(), Body::Ack(_) | Body::Refusal(_)) {
             return;
         }
-        let entry = self.entries.iter_mut().rev().find(|(exchange_id, _)| *exchange_id == message.exchange);
+        let entry = self.entries.iter_mut().rev().find(|(exchange_id, _)| *exchange_id == message.exchange());
         if let Some((_, exchange)) = entry {
             exchange.is_answered = true;
         }

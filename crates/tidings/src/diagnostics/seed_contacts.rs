@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use tidings_core::{Body, Message};
+use tidings_core::Message;
+use tidings_core::internal::{Body, MessageParts};
 use tokio::time::Instant;
 
 use crate::diagnostics::status::SeedContact;
@@ -28,7 +29,7 @@ impl SeedContactAttempts {
     /// Counts an attempt to contact a seed if `message` is a SYN and `to` is the address of one of the
     /// `seeds`.
     pub(crate) fn on_message_sent(&mut self, seeds: &ResolvedSeeds, to: SocketAddr, message: &Message) {
-        if !matches!(message.body, Body::Syn(_)) {
+        if !matches!(message.body(), Body::Syn(_)) {
             return;
         }
         let is_seed =
@@ -43,7 +44,7 @@ impl SeedContactAttempts {
         }
         let attempts = self.0.entry(to).or_default();
         attempts.unanswered_count += 1;
-        attempts.last_exchange_id = message.exchange;
+        attempts.last_exchange_id = message.exchange();
     }
 
     /// Records an answer to the exchange `exchange_id`, if that is the latest exchange with a seed.
@@ -62,7 +63,7 @@ impl SeedContactAttempts {
 /// Returns the id of the exchange that `message` answers, or `None` if the message is not an ACK or a
 /// refusal.
 pub(crate) fn answered_exchange_id(message: &Message) -> Option<u32> {
-    matches!(message.body, Body::Ack(_) | Body::Refusal(_)).then_some(message.exchange)
+    matches!(message.body(), Body::Ack(_) | Body::Refusal(_)).then_some(message.exchange())
 }
 
 impl DriverStateView<'_> {

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{ContestedName, Gossiper, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
 use tidings_services::{ContactHistory, NodeDescription};
 use tokio::sync::watch;

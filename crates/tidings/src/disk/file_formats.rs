@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{self, Reader, Writer};
+use tidings_core::internal::{Reader, Writer, read_addresses, read_entry, write_addresses, write_entry};
 use tidings_core::{Generation, Key, Moment, NodeName, SavedChanges, SavedState, Version, WallClock};
 
 const CHECKSUMMED_FILE_MAGIC: &[u8; 8] = b"tidings\x01";
@@ -94,7 +94,7 @@ pub(crate) fn encode_state(name: &NodeName, saved: &SavedState) -> Vec<u8> {
         writer.write_varint(number);
     }
     for (key, entry) in &saved.entries {
-        wire::write_entry(&mut writer, Version(0), key, entry);
+        write_entry(&mut writer, Version(0), key, entry);
     }
     // Remaining times to live count from the time of the save, so that time is stored if any value expires.
     if saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER) {
@@ -115,7 +115,7 @@ pub(crate) fn decode_state(bytes: &[u8]) -> Option<(NodeName, SavedState)> {
         return None;
     }
     let entry_count = reader.read_item_count(4).ok()?;
-    let entries = (0..entry_count).map(|_| wire::read_entry(&mut reader, Version(0), max_version));
+    let entries = (0..entry_count).map(|_| read_entry(&mut reader, Version(0), max_version));
     let entries: Vec<_> = entries.collect::<Result<_, _>>().ok()?;
     let has_expiring_entry = entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);
     let saved_at =
@@ -174,7 +174,7 @@ pub(crate) fn decode_record_count(bytes: &[u8]) -> Option<(u64, u32)> {
 /// Encodes the addresses of other nodes for the file `peers`.
 pub(crate) fn encode_peer_addresses(peers: &[SocketAddr]) -> Vec<u8> {
     let mut writer = Writer::default();
-    wire::write_addresses(&mut writer, peers);
+    write_addresses(&mut writer, peers);
     writer.into_bytes()
 }
 
@@ -185,7 +185,7 @@ const SAVED_VERSION_LIMIT: Version = Version(1 << 60);
 /// Decodes the output of [`encode_peer_addresses`]. Returns `None` for any other input, and never panics.
 pub(crate) fn decode_peer_addresses(bytes: &[u8]) -> Option<Vec<SocketAddr>> {
     let mut reader = Reader::new(bytes);
-    let peers = wire::read_addresses(&mut reader).ok()?;
+    let peers = read_addresses(&mut reader).ok()?;
     reader.is_empty().then_some(peers)
 }
 

@@ -4,7 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Body, Envelope, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
+use tidings_core::internal::{Body, MessageParts};
+use tidings_core::{Message, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::Driver;
@@ -58,9 +59,9 @@ impl Driver {
     pub(super) fn on_stream_event(&mut self, stream: StreamId, event: StreamEvent) {
         let now = self.clock.now();
         match event {
-            StreamEvent::Message(envelope, len) => {
+            StreamEvent::Message(message, len) => {
                 self.stats.received.stream_bytes += len as u64;
-                let result = self.core.handle_envelope(now, MessageSource::Stream { stream, len }, *envelope);
+                let result = self.core.handle_message(now, MessageSource::Stream { stream, len }, *message);
                 if let Err(rejected) = result {
                     tracing::debug!(
                         stream = stream.0, %rejected,
@@ -167,8 +168,8 @@ impl Driver {
             self.stats.record_peer_key_fingerprint(bytes);
             Err("encrypted")
         } else {
-            let envelope = self.codec.decode_envelope(bytes, 0).map_err(|error| error.reason());
-            envelope.map(|envelope| Some((envelope, bytes.len())))
+            let message = self.codec.decode(bytes, 0).map_err(|error| error.reason());
+            message.map(|message| Some((message, bytes.len())))
         };
         let is_hint_of_unknown_key = matches!(bytes, [ENCRYPTED_PREFIX_BYTE, 3, ..])
             && self.stats.unknown_peer_key_fingerprint.is_some();
@@ -176,20 +177,19 @@ impl Driver {
             self.stats.last_key_mismatch_at = Some(Instant::now());
         }
         match decoded {
-            Ok(Some((envelope, len))) => {
-                let message = &envelope.message;
-                if self.deliver_join_reply(message) {
+            Ok(Some((message, len))) => {
+                if self.deliver_join_reply(&message) {
                     return;
                 }
                 if let Some(exchange_log) = &mut self.exchange_log {
-                    exchange_log.on_message_received(message);
+                    exchange_log.on_message_received(&message);
                 }
                 let source = MessageSource::Datagram { from, len };
-                let answered_exchange = seed_contacts::answered_exchange_id(message);
-                let sender = message.sender.id;
-                let is_reply = is_reply(&envelope);
+                let answered_exchange = seed_contacts::answered_exchange_id(&message);
+                let sender = message.sender().id;
+                let is_reply = is_reply(&message);
                 let now = self.clock.now();
-                if let Err(rejected) = self.core.handle_envelope(now, source, envelope) {
+                if let Err(rejected) = self.core.handle_message(now, source, message) {
                     self.stats.record_rejected_sender(rejected.reason(), from);
                     tracing::debug!(%from, %rejected, "rejected a gossip message");
                     return;
@@ -235,12 +235,11 @@ impl Driver {
     }
 }
 
-/// Returns whether `envelope` shows that its sender receives this node's messages.
-fn is_reply(envelope: &Envelope) -> bool {
-    let message = &envelope.message;
-    if matches!(message.body, Body::Ack2(_)) {
-        // Direct pushes and health notices travel on an ACK2 too, but may be unsolicited.
-        return message.exchange != 0 && envelope.health_notice.is_none();
+/// Returns whether `message` shows that its sender receives this node's messages.
+fn is_reply(message: &Message) -> bool {
+    if matches!(message.body(), Body::Ack2(_)) {
+        // Direct pushes are ACK2s too, but are unsolicited.
+        return message.exchange() != 0;
     }
-    matches!(message.body, Body::Ack(_) | Body::ProbeReport(_))
+    matches!(message.body(), Body::Ack(_) | Body::ProbeReport(_))
 }

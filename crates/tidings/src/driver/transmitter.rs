@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{Envelope, Gossiper, MessageCodec, StreamEnd, StreamId};
+use tidings_core::{Gossiper, Message, MessageCodec, StreamEnd, StreamId};
 use tokio::time::Instant;
 
 use super::Driver;
@@ -75,8 +75,7 @@ pub(crate) struct Transmitter<'a> {
 }
 
 impl Transmitter<'_> {
-    pub(crate) async fn send_message(&mut self, to: SocketAddr, envelope: &Envelope) {
-        let message = &envelope.message;
+    pub(crate) async fn send_message(&mut self, to: SocketAddr, message: &Message) {
         // The log exists only while a user reads it, so most sends skip this.
         if let Some(exchange_log) = &mut self.exchange_log {
             exchange_log.on_message_sent(to, message);
@@ -87,11 +86,11 @@ impl Transmitter<'_> {
         }
         let now = read_clock_and_renew_session_if_jumped(self.clock, self.encryptor);
         if let Some(encryption) = &mut self.encryptor {
-            encryption.send(now, to, envelope);
+            encryption.send(now, to, message);
             self.flush_encrypted_datagrams().await;
             return;
         }
-        let bytes = self.codec.encode_envelope(envelope);
+        let bytes = self.codec.encode(message);
         self.send_with_injected_faults(to, bytes).await;
     }
 

@@ -7,8 +7,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::{BARE_SAVED_BYTES, decode_bare_envelope, encode_bare_envelope};
-use tidings_core::{Config, ConfigError, Envelope, Moment, WallClock};
+use tidings_core::{
+    BARE_SAVED_BYTES, Config, ConfigError, Message, Moment, WallClock, decode_bare, encode_bare,
+};
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
 use tidings_encryption::{DatagramCipher, Keyring};
 
@@ -263,9 +264,9 @@ impl Encryptor {
         (self.encrypted_keyring.clone(), self.keys_changed_at_ms)
     }
 
-    /// Encrypts `envelope` for the node at `to`, and queues it for [`poll_datagram`](Self::poll_datagram).
-    pub(crate) fn send(&mut self, now: Moment, to: SocketAddr, envelope: &Envelope) {
-        self.datagram_cipher.send(now, to, encode_bare_envelope(envelope));
+    /// Encrypts `message` for the node at `to`, and queues it for [`poll_datagram`](Self::poll_datagram).
+    pub(crate) fn send(&mut self, now: Moment, to: SocketAddr, message: &Message) {
+        self.datagram_cipher.send(now, to, encode_bare(message));
     }
 
     /// Starts a new encryption session with fresh randomness. If this process was cloned, for example with
@@ -311,11 +312,11 @@ impl Encryptor {
         now: Moment,
         from: SocketAddr,
         bytes: &[u8],
-    ) -> Result<Option<(Envelope, usize)>, &'static str> {
+    ) -> Result<Option<(Message, usize)>, &'static str> {
         let content = self.datagram_cipher.receive(now, from, bytes).map_err(|error| error.reason())?;
         let Some(content) = content else { return Ok(None) };
-        let envelope = decode_bare_envelope(&content, 0).map_err(|error| error.reason())?;
-        Ok(Some((envelope, content.len() + BARE_SAVED_BYTES)))
+        let message = decode_bare(&content, 0).map_err(|error| error.reason())?;
+        Ok(Some((message, content.len() + BARE_SAVED_BYTES)))
     }
 
     /// Returns the fingerprints of this node's keys. The first is that of the primary key, which encrypts.

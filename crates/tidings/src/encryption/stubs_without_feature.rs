@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Config, Envelope, Moment, WallClock};
+use tidings_core::{Config, Message, Moment, WallClock};
 
 use crate::encryption::key_file::{KeyChange, KeySource};
 use crate::error::Error;
@@ -68,7 +68,7 @@ impl Encryptor {
         match self.0 {}
     }
 
-    pub(crate) fn send(&mut self, _: Moment, _: SocketAddr, _: &Envelope) {
+    pub(crate) fn send(&mut self, _: Moment, _: SocketAddr, _: &Message) {
         match self.0 {}
     }
 
@@ -125,7 +125,7 @@ impl Encryptor {
         _: Moment,
         _: SocketAddr,
         _: &[u8],
-    ) -> Result<Option<(Envelope, usize)>, &'static str> {
+    ) -> Result<Option<(Message, usize)>, &'static str> {
         match self.0 {}
     }
 

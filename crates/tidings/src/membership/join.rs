@@ -5,7 +5,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{MemberState, NameHolder, NodeId, NodeName};
+use tidings_core::internal::NameHolder;
+use tidings_core::{MemberState, NodeId, NodeName};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

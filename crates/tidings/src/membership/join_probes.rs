@@ -4,9 +4,8 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{
-    Body, Generation, Heartbeat, HeartbeatState, Message, NameHolder, NodeId, ProcessId, Sender, Version,
-};
+use tidings_core::internal::{Body, HeartbeatState, MessageParts, NameHolder, ProcessId, Sender};
+use tidings_core::{Generation, Heartbeat, Message, NodeId, Version};
 use tokio::sync::mpsc;
 
 use crate::driver::Driver;
@@ -37,13 +36,13 @@ impl Driver {
     /// Sends `probe`, and keeps it so that its reply can be delivered.
     pub(crate) async fn send_join_probe(&mut self, probe: JoinProbe) {
         // A heartbeat of zero says that the sender only checks the name, and does not claim it.
-        let head = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-        let message = Message {
-            sender: Sender { id: probe.subject, heartbeat: head, max: Version(0) },
-            exchange: probe.exchange_id,
-            body: Body::NameQuery(ProcessId(probe.exchange_id.into())),
-        };
-        self.transmitter().send_message(probe.address, &message.into()).await;
+        let heartbeat = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
+        let message = Message::new(
+            Sender { id: probe.subject, heartbeat, max: Version(0) },
+            probe.exchange_id,
+            Body::NameQuery(ProcessId(probe.exchange_id.into())),
+        );
+        self.transmitter().send_message(probe.address, &message).await;
         self.replies
             .join_probes
             .retain(|other| !other.replies.is_closed() && other.exchange_id != probe.exchange_id);
@@ -52,14 +51,15 @@ impl Driver {
 
     /// Delivers `message` to the join probe that it belongs to. Returns whether there is such a probe.
     pub(crate) fn deliver_join_reply(&self, message: &Message) -> bool {
-        let reply = if let Body::NameQueryResponse(holder) = message.body {
-            JoinProbeReply::Answer(message.sender.id, holder)
-        } else if let Body::NameQuery(_) = message.body {
+        let reply = if let Body::NameQueryResponse(holder) = message.body() {
+            JoinProbeReply::Answer(message.sender().id, *holder)
+        } else if let Body::NameQuery(_) = message.body() {
             JoinProbeReply::Echo
         } else {
             return false;
         };
-        let Some(probe) = self.replies.join_probes.iter().find(|probe| probe.exchange_id == message.exchange)
+        let Some(probe) =
+            self.replies.join_probes.iter().find(|probe| probe.exchange_id == message.exchange())
         else {
             return false;
         };

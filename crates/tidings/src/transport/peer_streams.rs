@@ -9,8 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::{FrameDecoder, frame};
-use tidings_core::{Envelope, MessageCodec, StreamEnd, StreamId};
+use tidings_core::{FrameDecoder, Message, MessageCodec, StreamEnd, StreamId, frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -39,7 +38,7 @@ pub(crate) struct PeerStreams {
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     /// A complete message arrived. The number is its encoded size in bytes.
-    Message(Box<Envelope>, usize),
+    Message(Box<Message>, usize),
     /// Invalid bytes arrived, so the stream is being closed. The string is the reason, for the drop counters.
     InvalidData(&'static str),
     /// This many bytes arrived on a stream that this node opened.
@@ -180,9 +179,9 @@ impl PeerStreams {
         (task, event_sender)
     }
 
-    /// Queues `envelope` for writing to a stream, and returns its framed size in bytes.
-    pub(crate) fn send(&mut self, stream_id: StreamId, envelope: &Envelope) -> usize {
-        let bytes = frame(&self.codec.encode_envelope(envelope));
+    /// Queues `message` for writing to a stream, and returns its framed size in bytes.
+    pub(crate) fn send(&mut self, stream_id: StreamId, message: &Message) -> usize {
+        let bytes = frame(&self.codec.encode(message));
         let len = bytes.len();
         if let Some(writer) = self.write_queues.get(&stream_id) {
             // If the queue is full or the stream is closed, the stream is going to end anyway.
@@ -292,14 +291,12 @@ impl StreamTask {
         loop {
             let next_frame = self.frame_decoder.next_message();
             let decoded = next_frame.and_then(|frame| match frame {
-                Some(bytes) => {
-                    Ok(Some((self.codec.decode_envelope(&bytes, self.max_expanded_bytes)?, bytes.len())))
-                }
+                Some(bytes) => Ok(Some((self.codec.decode(&bytes, self.max_expanded_bytes)?, bytes.len()))),
                 None => Ok(None),
             });
             match decoded {
-                Ok(Some((envelope, len))) => {
-                    self.emit_event(StreamEvent::Message(Box::new(envelope), len)).await;
+                Ok(Some((message, len))) => {
+                    self.emit_event(StreamEvent::Message(Box::new(message), len)).await;
                 }
                 Ok(None) => return Ok(()),
                 Err(error) => return self.fail_with_invalid_data(error.reason()).await,

@@ -5,10 +5,10 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::wire::{BARE_SAVED_BYTES, encode_bare, padding_to};
+use tidings_core::internal::{Body, HeartbeatState, MessageParts, Padding, Sender, padding_to};
 use tidings_core::{
-    Body, Config, Generation, Gossiper, Heartbeat, HeartbeatState, Message, MessageCodec, MessageSource,
-    NodeId, Padding, RejectedMessageError, Sender, Time, Transmit, Version, WallClock,
+    BARE_SAVED_BYTES, Config, Generation, Gossiper, Heartbeat, Message, MessageCodec, MessageSource, NodeId,
+    RejectedMessageError, Time, Transmit, Version, WallClock, encode_bare,
 };
 
 use crate::network::time_at_second;
@@ -23,8 +23,8 @@ fn client_address() -> SocketAddr {
 fn padded_check_message(len: usize) -> Message {
     let heartbeat_state = HeartbeatState { generation: Generation(u64::MAX), heartbeat: Heartbeat(0) };
     let sender = Sender { id: NodeId(7), heartbeat: heartbeat_state, max: Version(0) };
-    let mut message = Message { sender, exchange: 9, body: Body::ConnectivityCheck(Padding(0)) };
-    message.body = Body::ConnectivityCheck(padding_to(len, &message).unwrap());
+    let mut message = Message::new(sender, 9, Body::ConnectivityCheck(Padding(0)));
+    *message.body_mut() = Body::ConnectivityCheck(padding_to(len, &message).unwrap());
     message
 }
 
@@ -35,7 +35,7 @@ fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rej
     let len = MessageCodec::new("test").encode(&message).len();
     node.handle_message(now, MessageSource::Datagram { from: client_address(), len }, message)?;
     let Some(Transmit::Datagram { to, message }) = node.poll_transmit() else { panic!("no answer") };
-    assert_eq!((to, message.exchange, node.poll_transmit()), (client_address(), 9, None));
+    assert_eq!((to, message.exchange(), node.poll_transmit()), (client_address(), 9, None));
     Ok(message)
 }
 
@@ -43,9 +43,9 @@ fn send_check(node: &mut Gossiper, now: Time, len: usize) -> Result<Message, Rej
 fn response_reports_the_observed_address_and_the_wall_clock() {
     let mut node = start_requester_ann();
     let response = send_check(&mut node, time_at_second(5), 200).unwrap();
-    let Body::ConnectivityResponse(report) = response.body else { panic!("{response:?}") };
+    let Body::ConnectivityResponse(report) = response.body() else { panic!("{response:?}") };
     assert_eq!(
-        (report.from, report.clock, response.sender.id),
+        (report.from, report.clock, response.sender().id),
         (client_address(), WallClock(1_800_000_005_000), node.name().id())
     );
 }
@@ -77,15 +77,12 @@ fn response_matches_the_request_length_up_to_the_datagram_limit() {
 
 #[test]
 fn padding_reaches_the_target_length_or_one_byte_less() {
-    let unpadded = Message { body: Body::ConnectivityCheck(Padding(0)), ..padded_check_message(100) };
+    let unpadded = Message::new(padded_check_message(100).sender(), 9, Body::ConnectivityCheck(Padding(0)));
     let min_len = encode_bare(&unpadded).len() + BARE_SAVED_BYTES;
     assert_eq!(padding_to(min_len - 1, &unpadded), None);
     assert_eq!(padding_to(min_len, &unpadded), Some(Padding(0)));
     for len in min_len + 3..min_len + 20_000 {
-        let padded = Message {
-            body: Body::ConnectivityCheck(padding_to(len, &unpadded).unwrap()),
-            ..unpadded.clone()
-        };
+        let padded = padded_check_message(len);
         let padded_len = encode_bare(&padded).len() + BARE_SAVED_BYTES;
         assert!(padded_len == len || padded_len + 1 == len, "{padded_len} for {len}");
     }
@@ -111,7 +108,7 @@ fn node_responds_only_after_saving_the_generation() {
     let mut node =
         start_node("ann", Vec::new(), Config { durable: true, ..Config::new("test") }, time_at_second(0));
     assert_eq!(send_check(&mut node, time_at_second(1), 200), Err(RejectedMessageError::Absent));
-    while let Some(persist) = node.poll_persist() {
+    while let Some(persist) = node.poll_save(0) {
         node.handle_persisted(time_at_second(1), persist.mark);
     }
     assert!(send_check(&mut node, time_at_second(1), 200).is_ok());

@@ -10,10 +10,8 @@ use std::time::Duration;
 use proptest::bool::weighted;
 use proptest::option;
 use proptest::prelude::*;
-use tidings_core::{
-    ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
-    NodeName, Replica, StateSize, Value, Version,
-};
+use tidings_core::internal::{ApplyOutcome, Delta, DeltaSpan, Introduction, Replica};
+use tidings_core::{Entry, Generation, Heartbeat, Key, Moment, NodeId, NodeName, StateSize, Value, Version};
 
 const OWNER: NodeId = NodeId(7);
 const LIMITS: StateSize = StateSize { keys: 100, bytes: 10_000 };

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use tidings_core::wire::{Reader, Writer};
+use tidings_core::internal::{Reader, SimulatorHooks, Writer};
 use tidings_core::{Config, Delivery, Gossiper, NodeId, SavedState, TopicReader, Value};
 
-use crate::network::{TestNetwork, address, node_name, restart_node, start_node, topic};
+use crate::network::{TestNetwork, address, node_name, poll_whole_save, restart_node, start_node, topic};
 
 const ANN: usize = 0;
 const BOB: usize = 1;
@@ -63,7 +63,7 @@ impl Cluster {
             let now = self.network.now();
             for node in &mut self.network.nodes {
                 node.handle_timeout(now);
-                if let Some(persist) = node.poll_persist() {
+                if let Some(persist) = poll_whole_save(node) {
                     node.handle_persisted(now, persist.mark);
                     self.saved = Some(persist.saved);
                 }

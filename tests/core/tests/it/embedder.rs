@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::driver::{StreamEnd, StreamId};
-use tidings_core::persistence::PersistRequest;
 use tidings_core::{
     Config, Event, EventKind, Generation, Gossiper, Identity, Key, MemberState, Message, MessageCodec,
-    MessageSource, Moment, NodeName, Time, Transmit, Value, WallClock,
+    MessageSource, Moment, NodeName, SavePayload, SaveRequest, StreamEnd, StreamId, Time, Transmit, Value,
+    WallClock,
 };
 
 /// One end of a stream: whose it is, and what that one calls it.
@@ -89,7 +88,8 @@ impl Driver {
     }
 
     fn drain(&mut self, number: usize) {
-        while let Some(PersistRequest { mark, saved }) = self.nodes[number].poll_persist() {
+        while let Some(SaveRequest { mark, what }) = self.nodes[number].poll_save(0) {
+            let SavePayload::Whole(saved) = what else { panic!("{what:?}") };
             assert!(saved.generation > Generation(0));
             self.saved += 1;
             self.nodes[number].handle_persisted(self.now, mark);
@@ -148,7 +148,7 @@ impl Driver {
 
     fn arrive(&mut self, to: usize, way: Way) {
         let now = self.now;
-        let open = |codec: &MessageCodec, bytes: &[u8]| -> Message { codec.decode(bytes).unwrap() };
+        let open = |codec: &MessageCodec, bytes: &[u8]| -> Message { codec.decode(bytes, 0).unwrap() };
         match way {
             Way::Datagram { from, bytes } => {
                 let peer = MessageSource::Datagram { from, len: bytes.len() };

@@ -6,10 +6,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, DeltaBatch, HeartbeatState, Introduction, MessageParts, PreloadedMembers, Sender, SimulatorHooks,
+};
 use tidings_core::{
-    Body, Config, DeltaBatch, Gossiper, Heartbeat, HeartbeatState, Identity, Introduction, Key, Message,
-    MessageCodec, MessageSource, NodeName, PreloadedMembers, Rng, RumorSpread, Sender, Time, Transmit, Value,
-    Version, WallClock,
+    Config, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec, MessageSource, NodeName, Rng,
+    RumorSpread, Time, Transmit, Value, Version, WallClock,
 };
 
 use crate::network::{TestNetwork, time_at_second};
@@ -123,8 +125,7 @@ impl NodePair {
         ];
         let heartbeat_state = HeartbeatState { generation: owner.generation(), heartbeat };
         let sender = Sender { id, heartbeat: heartbeat_state, max: replica.max_version() };
-        let message =
-            Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
+        let message = Message::new(sender, 0, Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }));
         let now = self.network.now();
         let source = MessageSource::Datagram { from: address, len: 100 };
         self.network.nodes[receiver_index].handle_message(now, source, message).unwrap();

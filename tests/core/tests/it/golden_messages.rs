@@ -9,14 +9,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use expect_test::expect_file;
-use tidings_core::wire::{PROTOCOL_VERSION, Reader, WireError};
-use tidings_core::{
+use tidings_core::internal::{
     Ack, Body, CompactDuration, ConnectivityResponse, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
-    DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces, Generation,
-    GenerationRefusal, Heartbeat, HeartbeatEntry, HeartbeatState, Introduction, JoinStatus, Key, Message,
-    MessageCodec, Moment, NameHolder, NodeId, NodeName, Padding, Piece, ProcessId, Push, QueryId, ReplyPart,
-    ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, SketchCell, Summary, Syn, Value, Version,
-    WallClock, WriteQuota,
+    DigestEntry, DigestFingerprints, DigestWindow, Evidence, Fetch, FetchPieces, GenerationRefusal,
+    HeartbeatEntry, HeartbeatState, Introduction, JoinStatus, MessageParts, NameHolder, Padding, Piece,
+    ProcessId, Push, Reader, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats,
+    SketchCell, Summary, Syn, TransferRequest, WriteQuota,
+};
+use tidings_core::{
+    Entry, Generation, Heartbeat, Key, Message, MessageCodec, Moment, NodeId, NodeName, PROTOCOL_VERSION,
+    QueryId, Value, Version, WallClock, WireError,
 };
 
 const GENERATION: u64 = 1_799_999_000_000;
@@ -75,7 +77,7 @@ fn sketch_cells() -> Vec<SketchCell> {
 fn digest_window() -> DigestWindow {
     let mut digest_entries = vec![digest_entry("ann", 300), digest_entry("bob", 0)];
     digest_entries.sort_by_key(|entry| entry.id);
-    DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), digest_entries: digest_entries }
+    DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), digest_entries }
 }
 
 fn node_introduction(name: &str, address: SocketAddr) -> Introduction {
@@ -210,6 +212,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         newcomer: None,
         outdated: Vec::new(),
         accepts_watch: false,
+        health_notice: None,
     };
     let join_status = Some(JoinStatus { informed_ago: Some(Duration::from_millis(1_500)) });
     let push = Push {
@@ -241,7 +244,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
     let fingerprints = Some(DigestFingerprints { is_whole: true, fingerprints: vec![0x1234, 0xfedc] });
     vec![
         ("syn", Body::Syn(syn(false))),
-        ("syn_marks", Body::Syn(Syn { fingerprints: fingerprints, ..syn(false) })),
+        ("syn_marks", Body::Syn(Syn { fingerprints, ..syn(false) })),
         ("syn_unreachable", Body::Syn(Syn { unreachable: vec![0x1122_3344, 0, 1, 2], ..syn(false) })),
         ("syn_rejected", Body::Syn(Syn { rejected: large_entries.clone(), ..syn(false) })),
         ("pull", Body::Syn(syn(true))),
@@ -279,10 +282,23 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
         ("rumor", Body::Rumor(rumor)),
         ("rumor_topics", Body::Rumor(topic_rumor)),
         ("ask", Body::RumorRequest(digest_entries.clone())),
-        ("fetch", Body::Fetch(Fetch { digest_entries: digest_entries, window })),
+        (
+            "fetch",
+            Body::Fetch(Fetch {
+                digest_entries,
+                window,
+                accepts_compression: false,
+                transfer: TransferRequest::default(),
+            }),
+        ),
         (
             "fetch_pieces",
-            Body::FetchPieces(FetchPieces { digest_entry: digest_entry("ann", 300), offset, count: 16 }),
+            Body::FetchPieces(FetchPieces {
+                digest_entry: digest_entry("ann", 300),
+                offset,
+                count: 16,
+                transfer: TransferRequest::default(),
+            }),
         ),
         ("piece", Body::Piece(piece)),
         ("who", Body::NameQuery(ProcessId(0x1122_3344_5566_7788))),
@@ -312,9 +328,7 @@ fn sample_bodies() -> Vec<(&'static str, Body)> {
 fn sample_messages() -> impl Iterator<Item = (&'static str, Message)> {
     let heartbeat_state = HeartbeatState { generation: Generation(GENERATION), heartbeat: Heartbeat(1_000) };
     let sender = Sender { id: node_id("carl"), heartbeat: heartbeat_state, max: Version(9) };
-    sample_bodies()
-        .into_iter()
-        .map(move |(name, body)| (name, Message { sender, exchange: 0x0a0b_0c0d, body }))
+    sample_bodies().into_iter().map(move |(name, body)| (name, Message::new(sender, 0x0a0b_0c0d, body)))
 }
 
 /// Formats a message as a golden file: hex bytes, with each part of the header and each section on its own
@@ -385,7 +399,7 @@ fn messages_encode_to_and_decode_from_the_golden_bytes() {
     for (name, message) in sample_messages() {
         let golden_file = expect_file![format!("../../../../crates/tidings-core/tests/golden/{name}.hex")];
         golden_file.assert_eq(&annotated_hex_dump(name, &codec.encode(&message)));
-        assert_eq!(codec.decode(&parse_hex_dump(&golden_file.data())), Ok(message), "{name}");
+        assert_eq!(codec.decode(&parse_hex_dump(&golden_file.data()), 0), Ok(message), "{name}");
     }
 }
 
@@ -399,7 +413,7 @@ fn decoder_accepts_unknown_sections_from_later_releases() {
         bytes[2] = PROTOCOL_VERSION + 1;
         bytes.extend([100, 3, 1, 2, 3, 101, 0, 200, 1, 9]);
         codec.update_checksum(&mut bytes);
-        assert_eq!(codec.decode(&bytes), Ok(message), "{name}");
+        assert_eq!(codec.decode(&bytes, 0), Ok(message), "{name}");
     }
 }
 
@@ -411,7 +425,7 @@ fn decoder_rejects_a_later_protocol_version() {
         bytes[1] = PROTOCOL_VERSION + 1;
         bytes[2] = PROTOCOL_VERSION + 1;
         codec.update_checksum(&mut bytes);
-        let error = codec.decode(&bytes).unwrap_err();
+        let error = codec.decode(&bytes, 0).unwrap_err();
         assert_eq!(error, WireError::Version(PROTOCOL_VERSION + 1), "{name}");
         assert_eq!(error.reason(), "version");
     }
@@ -429,7 +443,7 @@ fn unreachable_verdicts_require_valid_ascending_node_indices() {
             [&[29, positions.len()], positions].concat().into_iter().map(|byte| u8::try_from(byte).unwrap()),
         );
         codec.update_checksum(&mut bytes);
-        codec.decode(&bytes).is_ok()
+        codec.decode(&bytes, 0).is_ok()
     };
     assert!(decodes(&[with_introduction]));
     for positions in [&[][..], &[without_introduction], &[with_introduction, with_introduction], &[99]] {

@@ -1,13 +1,15 @@
 //! Tests that incremental saves (`Gossiper::poll_save`) leave the same state on disk as full saves
-//! (`Gossiper::poll_persist`), also when saves are slow or fail.
+//! (`poll_save(0)`), also when saves are slow or fail.
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
     Config, Gossiper, Identity, Key, Lifetime, NodeName, PersistMark, SavePayload, SaveRequest, SavedState,
     Time, Value,
 };
 
+use crate::network::poll_whole_save;
 use crate::network::time_at_millis;
 
 fn durable_node() -> Gossiper {
@@ -98,7 +100,7 @@ fn incremental_saves_add_up_to_the_full_state() {
                 && let Some(SaveRequest { mark, what: payload }) =
                     incremental_node.poll_save(max_change_bytes)
             {
-                let full_save = full_node.poll_persist().expect("both have something to save");
+                let full_save = poll_whole_save(&mut full_node).expect("both have something to save");
                 let saved = match payload {
                     SavePayload::Whole(saved) => saved,
                     SavePayload::Changes(changes) => {
@@ -126,13 +128,13 @@ fn node_starts_only_with_its_initial_writes_even_if_the_first_save_is_slow() {
     let mut node = durable_node();
     let name = node.name().clone();
     node.set(time_at_millis(0), [(Key::new("grpc").unwrap(), Value::from("1"))]).unwrap();
-    let first_save = node.poll_persist().unwrap();
+    let first_save = poll_whole_save(&mut node).unwrap();
     node.handle_persist_late(time_at_millis(250), first_save.mark);
     node.handle_persisted(time_at_millis(300), first_save.mark);
     node.handle_timeout(time_at_millis(300));
     assert!(!node.has_started(), "the write was renumbered, and has to be saved again");
 
-    let second_save = node.poll_persist().unwrap();
+    let second_save = poll_whole_save(&mut node).unwrap();
     node.handle_persisted(time_at_millis(310), second_save.mark);
     node.handle_timeout(time_at_millis(310));
     assert!(node.has_started() && node.value(&name, "grpc").is_some());
@@ -144,7 +146,7 @@ fn deletion_that_is_announced_before_the_start_is_saved() {
     let mut node = durable_node();
     let key = Key::new("key").unwrap();
     node.set(time_at_millis(0), [(key.clone(), Value::from("value"))]).unwrap();
-    let first_save = node.poll_persist().unwrap();
+    let first_save = poll_whole_save(&mut node).unwrap();
     node.handle_persisted(time_at_millis(1), first_save.mark);
     node.announce(time_at_millis(2), [(key, None)]).unwrap();
     let saved = match node.poll_save(10_000).unwrap().what {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_core::internal::{Body, MessageParts};
 use tidings_core::{
-    Body, Config, Gossiper, Identity, Message, MessageCodec, MessageSource, Moment, NodeName, QueryId,
-    QueryReply, Rng, SavedState, Time, Topic, Transmit, Value, WallClock,
+    Config, Gossiper, Identity, Message, MessageCodec, MessageSource, Moment, NodeName, PersistMark, QueryId,
+    QueryReply, Rng, SavePayload, SaveRequest, SavedState, Time, Topic, Transmit, Value, WallClock,
 };
 
 pub(crate) const START_WALL_MILLIS: u64 = 1_800_000_000_000;
@@ -42,6 +43,18 @@ pub(crate) fn restart_node(
 ) -> Gossiper {
     let identity = Identity { name: node_name(name), address: address(name), saved };
     Gossiper::new(config, identity, u64::from(name.as_bytes()[0]), time_at_millis(now_millis)).unwrap()
+}
+
+/// Takes the node's next save, as a driver without a journal does.
+pub(crate) fn poll_whole_save(node: &mut Gossiper) -> Option<WholeSave> {
+    let SaveRequest { mark, what } = node.poll_save(0)?;
+    let SavePayload::Whole(saved) = what else { panic!("changes never fit into zero bytes") };
+    Some(WholeSave { mark, saved })
+}
+
+pub(crate) struct WholeSave {
+    pub(crate) mark: PersistMark,
+    pub(crate) saved: SavedState,
 }
 
 pub(crate) fn topic() -> Topic {
@@ -171,7 +184,7 @@ impl TestNetwork {
 
     /// Passes a datagram to the node at the address `to`, and returns the index of that node.
     pub(crate) fn deliver(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) -> Option<usize> {
-        let message = MessageCodec::new("test").decode(bytes).unwrap();
+        let message = MessageCodec::new("test").decode(bytes, 0).unwrap();
         let Some(index) = self.nodes.iter().position(|node| node.address() == to) else {
             self.rejected_count += 1;
             return None;
@@ -206,7 +219,8 @@ impl TestNetwork {
         let transmits: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
         for transmit in transmits {
             let Transmit::Datagram { to, message } = transmit else { continue };
-            self.reply_datagram_count += u64::from(matches!(message.body, Body::Reply(_) | Body::Receipt(_)));
+            self.reply_datagram_count +=
+                u64::from(matches!(message.body(), Body::Reply(_) | Body::Receipt(_)));
             let bytes = MessageCodec::new("test").encode(&message);
             assert!(bytes.len() <= 1_200);
             let NetworkFaults { loss_percent, duplicate_percent, max_delay_millis } = self.faults;
@@ -249,13 +263,13 @@ impl TestNetwork {
 
 /// Returns the number of entries for the key `traced` in the deltas of `message`.
 fn count_traced_write_copies(message: &Message) -> u32 {
-    let deltas = if let Body::Ack(ack) = &message.body {
+    let deltas = if let Body::Ack(ack) = message.body() {
         &ack.deltas
-    } else if let Body::Ack2(batch) = &message.body {
+    } else if let Body::Ack2(batch) = message.body() {
         &batch.deltas
-    } else if let Body::Push(push) = &message.body {
+    } else if let Body::Push(push) = message.body() {
         &push.deltas
-    } else if let Body::Rumor(rumor) = &message.body {
+    } else if let Body::Rumor(rumor) = message.body() {
         &rumor.deltas
     } else {
         return 0;

@@ -6,15 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, MessageParts, ReplyPart, ReplyReceipt,
+    Sender, SimulatorHooks,
+};
 use tidings_core::{
-    Body, Config, Delta, DeltaBatch, DeltaSpan, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Introduction, Key, MemberState, Message, MessageCodec, MessageSource, Moment, NodeName, PublishError,
-    QueryId, QueryReply, RejectedMessageError, ReplyPart, ReplyReceipt, Sender, Transmit, Value, Version,
+    Config, Entry, Generation, Gossiper, Heartbeat, Key, MemberState, Message, MessageCodec, MessageSource,
+    Moment, NodeName, PublishError, QueryId, QueryReply, RejectedMessageError, Transmit, Value, Version,
     WriteError,
 };
 
 use crate::network::{
-    NetworkFaults, START_WALL_MILLIS, TestNetwork, address, node_name, start_node, time_at_millis, topic,
+    NetworkFaults, START_WALL_MILLIS, TestNetwork, address, node_name, poll_whole_save, start_node,
+    time_at_millis, topic,
 };
 
 /// Asserts that `replies` has each node's subscriber count and each subscriber's answer exactly once, and
@@ -187,7 +191,7 @@ fn node_runs_at_most_sixteen_concurrent_queries() {
 fn query_starts_immediately_and_is_never_saved() {
     let config = Config { durable: true, max_keys: 4, max_bytes: 100, ..Config::new("test") };
     let mut ann = start_node("ann", config, 0);
-    let persist = ann.poll_persist().unwrap();
+    let persist = poll_whole_save(&mut ann).unwrap();
     ann.handle_persisted(time_at_millis(0), persist.mark);
     ann.handle_timeout(time_at_millis(0));
     ann.query(time_at_millis(0), &topic(), Value::from("who?"), Duration::from_secs(9)).unwrap();
@@ -195,7 +199,7 @@ fn query_starts_immediately_and_is_never_saved() {
     let key = |number: u8| Key::new(&format!("k{number}")).unwrap();
     ann.set(time_at_millis(1), (0..4).map(|number| (key(number), Value::from([0; 20])))).unwrap();
     assert!(ann.set(time_at_millis(1), [(key(5), Value::from(""))]).is_err());
-    let saved = ann.poll_persist().unwrap().saved;
+    let saved = poll_whole_save(&mut ann).unwrap().saved;
     assert_eq!(saved.entries.len(), 4, "{:?}", saved.entries);
     // There is no other node to wait for.
     assert_eq!(ann.poll_reply(), None);
@@ -209,7 +213,7 @@ fn message_from(sender_name: &str, exchange: u32, body: Body) -> Message {
     let heartbeat_state =
         HeartbeatState { generation: Generation(START_WALL_MILLIS), heartbeat: Heartbeat(1) };
     let sender = Sender { id: node_name(sender_name).id(), heartbeat: heartbeat_state, max: Version(1) };
-    Message { sender, exchange, body }
+    Message::new(sender, exchange, body)
 }
 
 /// Makes the member `member_name` known to `node`. The member owns `key`, whose `value` expires one minute
@@ -261,7 +265,7 @@ fn drain_query_messages(node: &mut Gossiper) -> Vec<(usize, Message)> {
         let Transmit::Datagram { message, .. } = transmit else { return None };
         Some((MessageCodec::new("test").encode(&message).len(), message))
     });
-    datagrams.filter(|(_, message)| matches!(message.body, Body::Reply(_) | Body::Receipt(_))).collect()
+    datagrams.filter(|(_, message)| matches!(message.body(), Body::Reply(_) | Body::Receipt(_))).collect()
 }
 
 /// Encodes a query as the value of a `tidings/query/` key. Kind 1 is a query to the subscribers of a topic.
@@ -291,11 +295,11 @@ fn unvalidated_address_gets_at_most_ten_short_replies() {
     assert_eq!(sent_replies.len(), 10);
     assert!(sent_replies.iter().all(|(len, _)| *len <= 80), "{sent_replies:?}");
     // A receipt that echoes the random exchange number validates the address.
-    let Body::Reply(ReplyPart { query, start, .. }) = sent_replies[0].1.body else {
+    let &Body::Reply(ReplyPart { query, start, .. }) = sent_replies[0].1.body() else {
         panic!("{sent_replies:?}")
     };
     let receipt = |start| Body::Receipt(ReplyReceipt { query, start, through: 1 });
-    let exchange = sent_replies[0].1.exchange;
+    let exchange = sent_replies[0].1.exchange();
     let wrong_start_result =
         deliver_message(&mut bob, 50_000, "eve", message_from("eve", exchange, receipt(!start)));
     assert_eq!(wrong_start_result, Err(RejectedMessageError::Unsolicited));
@@ -329,7 +333,7 @@ fn query_of_an_unknown_kind_gets_a_not_understood_reply() {
     bob.handle_timeout(time_at_millis(100));
     let messages = drain_query_messages(&mut bob);
     assert!(
-        matches!(&messages[..], [(_, Message { body: Body::Reply(part), .. })] if part.bytes == [0]),
+        matches!(&messages[..], [(_, message)] if matches!(message.body(), Body::Reply(part) if part.bytes == [0])),
         "{messages:?}"
     );
 }
@@ -359,7 +363,8 @@ fn deliver_reply_part(
     let part = ReplyPart { query, start: 7, offset, bytes: bytes.to_vec() };
     let _ = deliver_message(ann, 1, sender_name, message_from(sender_name, 3, Body::Reply(part)));
     let messages = drain_query_messages(ann);
-    let [(_, Message { body, .. })] = &messages[..] else { return None };
+    let [(_, message)] = &messages[..] else { return None };
+    let body = message.body();
     let Body::Receipt(receipt) = body else { panic!("{body:?}") };
     Some(receipt.through)
 }

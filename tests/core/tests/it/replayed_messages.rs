@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{Config, Gossiper, Key, Lifetime, Replica, Rng, Value};
+use tidings_core::internal::{Replica, SimulatorHooks};
+use tidings_core::{Config, Gossiper, Key, Lifetime, Rng, Value};
 
 use crate::network::{Datagram, TestNetwork, address, start_node, time_at_millis};
 

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
     Config, Delivery, Gap, Gossiper, PublishError, Time, Topic, TopicOverflow, TopicReader, Value, WallClock,
 };
 
-use crate::network::{TestNetwork, restart_node, start_node, time_at_millis, topic};
+use crate::network::{TestNetwork, poll_whole_save, restart_node, start_node, time_at_millis, topic};
 
 fn config() -> Config {
     Config {
@@ -184,7 +185,7 @@ fn restarted_publisher_still_drops_from_its_largest_topic() {
 
 /// Reports the pending save of `node` as successful, and returns the saved state.
 fn complete_save(node: &mut Gossiper, now_millis: u64) -> tidings_core::SavedState {
-    let persist = node.poll_persist().expect("a save is pending");
+    let persist = poll_whole_save(node).expect("a save is pending");
     node.handle_persisted(time_at_millis(now_millis), persist.mark);
     persist.saved
 }

@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
-use tidings_core::wire::{Reader, Writer, read_entry};
+use tidings_core::internal::{Reader, SimulatorHooks, Writer, read_entry};
 use tidings_core::{
     Config, EventKind, Gossiper, Identity, Key, Lifetime, Moment, NodeName, SavedState, Time, Value, Version,
     WallClock, WriteError,
 };
+
+use crate::network::poll_whole_save;
 
 const DAY_MILLIS: u64 = 24 * 3_600_000;
 const START_WALL_MILLIS: u64 = 1_800_000_000_000;
@@ -55,7 +57,7 @@ fn durable_config() -> Config {
 /// Reports every pending save of `node` as successful, and returns the state that was saved last.
 fn complete_saves(node: &mut Gossiper, now: Time) -> Option<SavedState> {
     let mut last_saved = None;
-    while let Some(persist) = node.poll_persist() {
+    while let Some(persist) = poll_whole_save(node) {
         node.handle_persisted(now, persist.mark);
         last_saved = Some(persist.saved);
     }
@@ -190,10 +192,10 @@ fn expiry_during_a_save_emits_one_delete_event() {
         Lifetime::ttl(Duration::from_millis(5)),
     )
     .unwrap();
-    let persist = node.poll_persist().unwrap();
+    let persist = poll_whole_save(&mut node).unwrap();
     node.handle_persisted(time_at_millis(4, 0), persist.mark);
     node.delete(time_at_millis(5, 0), Key::new("key").unwrap()).unwrap();
-    let persist = node.poll_persist().unwrap();
+    let persist = poll_whole_save(&mut node).unwrap();
     node.handle_timeout(time_at_millis(6, 0));
     assert!(!has_value(&node, "key"));
     node.handle_persisted(time_at_millis(7, 0), persist.mark);
@@ -241,7 +243,7 @@ fn node_with_old_tombstone() -> Gossiper {
 fn tombstone_collection_takes_effect_only_once_saved() {
     let mut node = node_with_old_tombstone();
     assert_eq!(node.own_version(), Version(2));
-    let persist = node.poll_persist().unwrap();
+    let persist = poll_whole_save(&mut node).unwrap();
     assert_eq!((persist.saved.max, persist.saved.gc), (Version(3), Version(2)));
     node.handle_persisted(time_at_millis(110_000, 0), persist.mark);
     assert_eq!(node.own_version(), Version(3));
@@ -252,7 +254,7 @@ fn tombstone_collection_takes_effect_only_once_saved() {
 #[test]
 fn hung_disk_queues_at_most_one_tombstone_collection() {
     let mut node = node_with_old_tombstone();
-    let persist = node.poll_persist().unwrap();
+    let persist = poll_whole_save(&mut node).unwrap();
     let collection_version =
         node.handle_persist_late(time_at_millis(110_000, 0), persist.mark)[&persist.saved.max];
     let short_lifetime = Lifetime { ttl: Some(Duration::from_secs(1)), is_ephemeral: true };

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use tidings_core::{
-    Config, Gossiper, Key, Lifetime, PersistRequest, Request, RequestOutcome, RequestPolicy, Time, Value,
+    Config, Gossiper, Key, Lifetime, Request, RequestOutcome, RequestPolicy, SaveRequest, Time, Value,
     Version, WriteError,
 };
 
 use crate::network::time_at_millis;
+use crate::network::{WholeSave, poll_whole_save};
 use crate::write_request_limits::{MINUTE, key, replicate, start_node, start_requester_ann};
 
 fn durable_node(config: Config) -> Gossiper {
@@ -22,7 +23,7 @@ fn durable_node(config: Config) -> Gossiper {
 }
 
 fn complete_saves(node: &mut Gossiper, now: Time) {
-    while let Some(PersistRequest { mark, .. }) = node.poll_persist() {
+    while let Some(SaveRequest { mark, .. }) = node.poll_save(0) {
         node.handle_persisted(now, mark);
     }
 }
@@ -50,7 +51,7 @@ fn volatile_writes_become_visible_while_the_disk_hangs() {
     node.set_with_lifetime(time_at_millis(0), key_value("load", "7"), Lifetime::ephemeral()).unwrap();
     complete_saves(&mut node, time_at_millis(0));
     let promised_version = node.set(time_at_millis(0), key_value("color", "green")).unwrap();
-    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
+    let SaveRequest { mark, .. } = node.poll_save(0).unwrap();
     let load_version =
         node.set_with_lifetime(time_at_millis(0), key_value("load", "8"), Lifetime::ephemeral()).unwrap();
     assert_eq!(visible_value(&node, "load").unwrap().0, "7", "the disk is not late yet");
@@ -72,7 +73,7 @@ fn volatile_writes_become_visible_while_the_disk_hangs() {
     // The save in flight had the write's old version, so the write is saved again before it becomes visible.
     node.handle_persisted(time_at_millis(600), mark);
     assert!(visible_value(&node, "color").is_none());
-    let PersistRequest { mark, saved } = node.poll_persist().unwrap();
+    let WholeSave { mark, saved } = poll_whole_save(&mut node).unwrap();
     let entry = saved.entries.iter().find(|(key, _)| key.as_str() == "color").unwrap();
     assert_eq!((entry.1.version, saved.max), (renumbered_version, renumbered_version));
     assert!(saved.entries.iter().all(|(key, entry)| key.as_str() == "color" || entry.value.is_none()));
@@ -86,7 +87,7 @@ fn volatile_writes_become_visible_while_saves_fail() {
     let mut node = durable_node(Config::new("test"));
     let failed_version = node.set(time_at_millis(0), key_value("color", "green")).unwrap();
     let failing_version = announce(&mut node, "service/web/1", Some("failing")).unwrap();
-    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
+    let SaveRequest { mark, .. } = node.poll_save(0).unwrap();
     node.handle_persist_failed(time_at_millis(0), mark);
     assert_eq!(visible_value(&node, "service/web/1"), Some(("failing".to_owned(), failing_version)));
     assert!(
@@ -121,7 +122,7 @@ fn volatile_overwrite_of_a_durable_value_waits_for_disk() {
     assert_eq!(visible_value(&node, "color").unwrap().0, "green");
     // An announcement stays in order behind a pending write of the same key.
     announce(&mut node, "color", Some("blue")).unwrap();
-    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
+    let SaveRequest { mark, .. } = node.poll_save(0).unwrap();
     node.handle_persist_late(time_at_millis(250), mark);
     assert_eq!(visible_value(&node, "color").unwrap().0, "green");
     complete_saves(&mut node, time_at_millis(300));
@@ -144,7 +145,7 @@ fn request_outcome_reports_the_final_version_after_slow_save() {
     let request = Request::new(key("color"), Some("green".into()));
     let id = ann.request(time_at_millis(0), bob.name(), request, MINUTE).unwrap();
     replicate(&ann, &mut bob, time_at_millis(0));
-    let PersistRequest { mark, .. } = bob.poll_persist().expect("the change is to be saved");
+    let SaveRequest { mark, .. } = bob.poll_save(0).expect("the change is to be saved");
     assert_eq!(bob.handle_persist_late(time_at_millis(250), mark).len(), 1);
     bob.handle_persisted(time_at_millis(300), mark);
     complete_saves(&mut bob, time_at_millis(300));
@@ -192,7 +193,7 @@ fn volatile_writes_have_reserved_capacity() {
 fn node_leaves_despite_a_hung_disk() {
     let mut node = durable_node(Config::new("test"));
     node.set(time_at_millis(0), key_value("color", "green")).unwrap();
-    let PersistRequest { mark, .. } = node.poll_persist().unwrap();
+    let SaveRequest { mark, .. } = node.poll_save(0).unwrap();
     node.leave(time_at_millis(0));
     for turn in 1..10 {
         node.handle_persist_late(time_at_millis(250 * turn), mark);

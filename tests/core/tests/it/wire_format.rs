@@ -10,15 +10,17 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 use proptest::test_runner::RngAlgorithm;
-use tidings_core::wire::{FrameDecoder, WireError, decode_bare, encode_bare, frame};
+use tidings_core::internal::{
+    Ack, Body, CompactDuration, ConnectivityResponse, Cookie, DeathCertificate, Delta, DeltaBatch, DeltaSpan,
+    DigestEntry, DigestFingerprints, DigestWindow, Evidence, Fetch, FetchPieces, GenerationRefusal,
+    HeartbeatEntry, HeartbeatState, Introduction, JoinStatus, MessageParts, NameHolder, Padding, Piece,
+    ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, SketchCell,
+    Summary, Syn, TransferRequest, WriteQuota,
+};
 use tidings_core::{
-    Ack, Body, CompactDuration, Config, ConnectivityResponse, Cookie, DeathCertificate, Delta, DeltaBatch,
-    DeltaSpan, DigestEntry, DigestFingerprints, DigestWindow, Entry, Evidence, Fetch, FetchPieces,
-    Generation, GenerationRefusal, Gossiper, Heartbeat, HeartbeatEntry, HeartbeatState, Identity,
-    Introduction, JoinStatus, Key, Message, MessageCodec, MessageSource, Mode, Moment, NameHolder, NodeId,
-    NodeName, Padding, Piece, ProcessId, Push, QueryId, ReplyPart, ReplyReceipt, Rumor, Sender,
-    ShortHeartbeat, ShortHeartbeats, SketchCell, Summary, Syn, Time, Transmit, Value, Version, WallClock,
-    WriteQuota,
+    Config, Entry, FrameDecoder, Generation, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec,
+    MessageSource, Mode, Moment, NodeId, NodeName, QueryId, Time, Transmit, Value, Version, WallClock,
+    WireError, decode_bare, encode_bare, frame,
 };
 
 fn digest_entry() -> impl Strategy<Value = DigestEntry> {
@@ -51,7 +53,7 @@ fn failure_evidence() -> impl Strategy<Value = Evidence> {
     let accusers = vec((any::<u64>().prop_map(NodeId), any::<u32>()), 0..20);
     (heartbeat_entry(), any::<[u32; 2]>(), accusers).prop_map(|(heartbeat, [since, until], accusers)| {
         Evidence {
-            heartbeat: heartbeat,
+            heartbeat,
             since: Duration::from_millis(since.into()),
             until: Duration::from_millis(until.into()),
             accusers,
@@ -190,8 +192,7 @@ fn unreachable_id_xor_sums() -> impl Strategy<Value = Vec<u32>> {
 fn syn_body() -> impl Strategy<Value = Body> {
     let fingerprints = option::of((any::<bool>(), vec(any::<u16>(), 0..9)));
     let fingerprints = fingerprints.prop_map(|fingerprints| {
-        fingerprints
-            .map(|(is_whole, fingerprints)| DigestFingerprints { is_whole, fingerprints: fingerprints })
+        fingerprints.map(|(is_whole, fingerprints)| DigestFingerprints { is_whole, fingerprints })
     });
     let syn = (
         any::<bool>(),
@@ -217,10 +218,10 @@ fn syn_body() -> impl Strategy<Value = Body> {
             Body::Syn(Syn {
                 is_pull,
                 summary,
-                heartbeats: heartbeats,
+                heartbeats,
                 evidence,
                 digest_entries: entries,
-                fingerprints: fingerprints,
+                fingerprints,
                 sketch,
                 window,
                 cookie,
@@ -250,15 +251,15 @@ fn ack_body() -> impl Strategy<Value = Body> {
             (entries, missing),
             deltas,
             large_entries,
-            has_much,
+            is_far_behind,
             (cookie, quota),
         )| {
-            let beats = summary_hash
+            let short_heartbeats = summary_hash
                 .to_be_bytes()
                 .map(|byte| ShortHeartbeat { round: u16::from(byte) << 7, age: CompactDuration(byte) })
                 .to_vec();
             let short_heartbeats =
-                heartbeats.is_empty().then_some(ShortHeartbeats { first: 3, short_heartbeats: beats });
+                heartbeats.is_empty().then_some(ShortHeartbeats { first: 3, short_heartbeats });
             let join_status = match summary_hash % 3 {
                 0 => None,
                 1 => Some(JoinStatus { informed_ago: None }),
@@ -267,16 +268,17 @@ fn ack_body() -> impl Strategy<Value = Body> {
             let summary = Summary(summary_hash);
             Body::Ack(Ack {
                 accepts_watch: summary_hash % 3 == 0,
+                health_notice: None,
                 outdated: if summary_hash % 2 == 0 { large_entries.clone() } else { Vec::new() },
                 summary,
-                heartbeats: heartbeats,
-                short_heartbeats: short_heartbeats,
+                heartbeats,
+                short_heartbeats,
                 evidence,
                 digest_entries: entries,
                 missing,
                 deltas,
                 oversized: large_entries,
-                is_far_behind: has_much,
+                is_far_behind,
                 cookie,
                 write_quota: quota,
                 newcomer: join_status,
@@ -289,10 +291,23 @@ fn ack_body() -> impl Strategy<Value = Body> {
 /// acknowledgement of such a reply.
 fn transfer_or_reply_body() -> impl Strategy<Value = Body> {
     let fetch = (digest_entries(), option::of(digest_window()));
-    let fetch = fetch.prop_map(|(entries, window)| Body::Fetch(Fetch { digest_entries: entries, window }));
+    let fetch = fetch.prop_map(|(digest_entries, window)| {
+        let accepts_compression = window.is_some();
+        Body::Fetch(Fetch {
+            digest_entries,
+            window,
+            accepts_compression,
+            transfer: TransferRequest::default(),
+        })
+    });
     let fetch_pieces = (digest_entry(), any::<u32>(), any::<u32>());
     let fetch_pieces = fetch_pieces.prop_map(|(entry, offset, count)| {
-        Body::FetchPieces(FetchPieces { digest_entry: entry, offset, count })
+        Body::FetchPieces(FetchPieces {
+            digest_entry: entry,
+            offset,
+            count,
+            transfer: TransferRequest::default(),
+        })
     });
     let piece =
         (digest_entry(), any::<u32>(), 0..100_000_u64, 0..1_000_u32, 0..1_000_u32, vec(any::<u8>(), 1..40));
@@ -332,8 +347,8 @@ fn message() -> impl Strategy<Value = Message> {
         max: Version(max),
     });
     let ack2 = (vec(delta(), 0..4), digest_entries(), any::<bool>()).prop_map(
-        |(deltas, large_entries, has_much)| {
-            Body::Ack2(DeltaBatch { deltas, oversized: large_entries, is_far_behind: has_much })
+        |(deltas, large_entries, is_far_behind)| {
+            Body::Ack2(DeltaBatch { deltas, oversized: large_entries, is_far_behind })
         },
     );
     let push = (
@@ -348,7 +363,7 @@ fn message() -> impl Strategy<Value = Message> {
         push.prop_map(|(summary_hash, (heartbeats, evidence), entries, window, deltas, large_entries)| {
             Body::Push(Push {
                 summary: Summary(summary_hash),
-                heartbeats: heartbeats,
+                heartbeats,
                 evidence,
                 digest_entries: entries,
                 window,
@@ -376,7 +391,7 @@ fn message() -> impl Strategy<Value = Message> {
     let report = failure_evidence().prop_map(Body::ProbeReport);
     let other_bodies = prop_oneof![ack2, push, refusal, help, report, rumors, connectivity_check_body()];
     let bodies = prop_oneof![2 => syn_body(), 2 => ack_body(), 7 => other_bodies, 5 => transfer_or_reply_body(), 2 => name_check_body()];
-    (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message { sender, exchange, body })
+    (sender, any::<u32>(), bodies).prop_map(|(sender, exchange, body)| Message::new(sender, exchange, body))
 }
 
 fn now() -> Time {
@@ -410,17 +425,17 @@ proptest! {
     fn every_message_round_trips_through_the_codec(message in message()) {
         let codec = MessageCodec::new("test");
         let bare = encode_bare(&message);
-        prop_assert_eq!(decode_bare(&bare), Ok(message.clone()));
+        prop_assert_eq!(decode_bare(&bare, 0), Ok(message.clone()));
         prop_assert_eq!(codec.add_frame_header(&bare), codec.encode(&message));
         prop_assert_eq!(codec.strip_frame_header(&codec.encode(&message)), Ok(bare));
         let codec = MessageCodec::new("test");
-        prop_assert_eq!(codec.decode(&codec.encode(&message)), Ok(message));
+        prop_assert_eq!(codec.decode(&codec.encode(&message), 0), Ok(message));
     }
 
     #[test]
     fn message_of_another_cluster_is_rejected(message in message()) {
         let bytes = MessageCodec::new("test").encode(&message);
-        prop_assert_eq!(MessageCodec::new("other").decode(&bytes), Err(WireError::Cluster));
+        prop_assert_eq!(MessageCodec::new("other").decode(&bytes, 0), Err(WireError::Cluster));
     }
 
     #[test]
@@ -429,14 +444,14 @@ proptest! {
         let mut bytes = codec.encode(&message);
         let bit = position.index(8 * bytes.len());
         bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(codec.decode(&bytes).is_err(), "bit {}", bit);
+        prop_assert!(codec.decode(&bytes, 0).is_err(), "bit {}", bit);
     }
 
     #[test]
     fn truncated_message_is_rejected(message in message(), position in any::<prop::sample::Index>()) {
         let codec = MessageCodec::new("test");
         let bytes = codec.encode(&message);
-        prop_assert!(codec.decode(&bytes[..position.index(bytes.len())]).is_err());
+        prop_assert!(codec.decode(&bytes[..position.index(bytes.len())], 0).is_err());
     }
 
     /// An encoded message is mutated and then given a valid checksum. Either it fails to decode, or the
@@ -456,7 +471,7 @@ proptest! {
             bytes[position] = byte;
         }
         codec.update_checksum(&mut bytes);
-        if let Ok(message) = codec.decode(&bytes) {
+        if let Ok(message) = codec.decode(&bytes, 0) {
             let mut node = start_node(1_200, mode);
             let from = ([10, 0, 0, 9], 9).into();
             let _ = node.handle_message(now(), MessageSource::Datagram { from, len: bytes.len() }, message.clone());
@@ -485,8 +500,8 @@ proptest! {
         let source = MessageSource::Datagram { from, len: 65_000 };
         let mut node = start_node(max_datagram_bytes, mode);
         let with_plausible_sender = |mut message: Message| {
-            message.sender.heartbeat = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
-            message.sender.max = Version(9);
+            message.sender_mut().heartbeat = HeartbeatState { generation: Generation(1_799_999_999_999), heartbeat: Heartbeat(1) };
+            message.sender_mut().max = Version(9);
             message
         };
         for mut delta in deltas {
@@ -495,7 +510,7 @@ proptest! {
                 delta.owner = introduction.name.id();
                 introduction.heartbeat = Heartbeat(7);
             }
-            let message = Message { sender: messages[0].sender, exchange: 1, body: Body::Ack2(DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }) };
+            let message = Message::new(messages[0].sender(), 1, Body::Ack2(DeltaBatch { deltas: vec![delta], ..DeltaBatch::default() }));
             let _ = node.handle_message(now(), source, with_plausible_sender(message));
         }
         for message in messages {
@@ -529,7 +544,7 @@ fn decode_stream<'a>(
     for chunk in chunks {
         decoder.push(chunk);
         while let Some(bytes) = decoder.next_message()? {
-            messages.push(codec.decode(&bytes)?);
+            messages.push(codec.decode(&bytes, 0)?);
         }
     }
     if decoder.is_mid_message() { Err(WireError::Truncated) } else { Ok(messages) }
@@ -596,9 +611,9 @@ fn unknown_sections_are_skipped() {
         heartbeat: HeartbeatState { generation: Generation(2), heartbeat: Heartbeat(3) },
         max: Version(4),
     };
-    let message = Message { sender, exchange: 5, body: Body::Ack2(DeltaBatch::default()) };
+    let message = Message::new(sender, 5, Body::Ack2(DeltaBatch::default()));
     let mut bytes = codec.encode(&message);
     bytes.extend([200, 2, 7, 7]);
     codec.update_checksum(&mut bytes);
-    assert_eq!(codec.decode(&bytes), Ok(message));
+    assert_eq!(codec.decode(&bytes, 0), Ok(message));
 }

@@ -5,13 +5,16 @@
 
 use std::time::Duration;
 
-use tidings_core::wire::Writer;
+use tidings_core::internal::{
+    Body, DeltaBatch, HeartbeatState, Introduction, MessageParts, Sender, SimulatorHooks, Writer,
+};
 use tidings_core::{
-    ABSENT_REVISION, Body, Config, DeltaBatch, Entry, Generation, Gossiper, Heartbeat, HeartbeatState,
-    Identity, Introduction, Key, Lifetime, Message, MessageSource, NodeName, Request, RequestError,
-    RequestOutcome, RequestPolicy, SavedState, Sender, Time, UnansweredReason, Value, Version, WriteError,
+    ABSENT_REVISION, Config, Entry, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message,
+    MessageSource, NodeName, Request, RequestError, RequestOutcome, RequestPolicy, SavedState, Time,
+    UnansweredReason, Value, Version, WriteError,
 };
 
+use crate::network::poll_whole_save;
 use crate::network::time_at_second;
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -69,8 +72,7 @@ pub(crate) fn replicate_with_byte_limit(
         replica.build_delta(id, &introduction, known_revision, now.moment, max_bytes).into_iter().collect();
     let heartbeat_state = HeartbeatState { generation: source.generation(), heartbeat };
     let sender = Sender { id, heartbeat: heartbeat_state, max: replica.max_version() };
-    let message =
-        Message { sender, exchange: 0, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
+    let message = Message::new(sender, 0, Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }));
     target.handle_message(now, MessageSource::Datagram { from: address, len: 100 }, message).unwrap();
 }
 
@@ -423,7 +425,7 @@ fn revision_stays_valid_across_several_restarts() {
         let mut owner = Gossiper::new(config(), identity, 7, now).unwrap();
         let mut complete_saves = |owner: &mut Gossiper| {
             owner.handle_timeout(now);
-            while let Some(persist) = owner.poll_persist() {
+            while let Some(persist) = poll_whole_save(owner) {
                 owner.handle_persisted(now, persist.mark);
                 saved = Some(persist.saved);
             }

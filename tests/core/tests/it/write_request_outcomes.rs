@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use tidings_core::wire::{Reader, Writer};
+use tidings_core::internal::{Body, MessageParts, Reader, SimulatorHooks, Writer};
 use tidings_core::{
-    Body, Config, Entry, Gossiper, Identity, Key, Message, NodeName, Request, RequestError, RequestId,
-    RequestOutcome, RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
+    Config, Entry, Gossiper, Identity, Key, NodeName, Request, RequestError, RequestId, RequestOutcome,
+    RequestPolicy, Time, Transmit, UnansweredReason, Value, Version, WriteError,
 };
 
 use crate::network::time_at_second;
@@ -45,14 +45,14 @@ fn durable_node(name: &str) -> Gossiper {
 
 /// Reports every pending save of `node` as successful.
 fn complete_saves(node: &mut Gossiper, now: Time) {
-    while let Some(persist) = node.poll_persist() {
+    while let Some(persist) = node.poll_save(0) {
         node.handle_persisted(now, persist.mark);
     }
 }
 
 /// Reports the next pending save of `node` as failed.
 fn fail_pending_save(node: &mut Gossiper, now: Time) {
-    let persist = node.poll_persist().expect("a save is pending");
+    let persist = node.poll_save(0).expect("a save is pending");
     node.handle_persist_failed(now, persist.mark);
 }
 
@@ -88,7 +88,7 @@ fn ack_without_outcomes(last_acked: RequestId) -> (Key, Entry) {
 fn drain_and_count_syns(node: &mut Gossiper) -> usize {
     std::iter::from_fn(|| node.poll_transmit())
         .filter(|transmit| {
-            matches!(transmit, Transmit::Datagram { message: Message { body: Body::Syn(_), .. }, .. })
+            matches!(transmit, Transmit::Datagram { message, .. } if matches!(message.body(), Body::Syn(_)))
         })
         .count()
 }

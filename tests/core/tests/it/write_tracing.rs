@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
     ArrivalPath, EventKind, Key, NodeName, PublishError, QueryId, QueryReply, Request, TraceArrival, Value,
     WriteError,

@@ -31,20 +31,18 @@ use crate::state::owner::local_state::LocalState;
 use crate::state::phi_accrual::HeartbeatHistory;
 use crate::state::replica::Replica;
 use crate::types::change_request_policy::RequestPolicy;
-use crate::types::config::extended::ExtendedConfig;
 use crate::types::config::{Config, ConfigError};
 use crate::types::rng::Rng;
 use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::{Heartbeat, Version};
-use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::message::Message;
 use crate::wire::transport::{DatagramMetadata, MessageSource, RejectedMessageError, Transmit};
 
 /// # Driving the state machine
 ///
 /// Create the node and give it its seeds. Then loop: pass in each received message and each timeout, drain
-/// [`poll_network_action`](Self::poll_network_action) and [`poll_event`](Self::poll_event), and sleep until
+/// [`poll_transmit`](Self::poll_transmit) and [`poll_event`](Self::poll_event), and sleep until
 /// [`poll_timeout`](Self::poll_timeout). A complete driver also handles [streams](#streams-and-addresses)
 /// and, if the node has a disk, [persistence](#persistence).
 impl Gossiper {
@@ -56,20 +54,6 @@ impl Gossiper {
     /// # Errors
     /// Returns a [`ConfigError`] if a setting in `config` is invalid.
     pub fn new(config: Config, identity: Identity, rng_seed: u64, now: Time) -> Result<Self, ConfigError> {
-        Self::with_extended_config(config, ExtendedConfig::default(), identity, rng_seed, now)
-    }
-
-    /// Creates a node like [`new`](Self::new), with further settings.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] if a setting is invalid.
-    pub fn with_extended_config(
-        config: Config,
-        extended_config: ExtendedConfig,
-        identity: Identity,
-        rng_seed: u64,
-        now: Time,
-    ) -> Result<Self, ConfigError> {
         config.check()?;
         let saved = identity.saved.unwrap_or_default();
         let generation = LocalOwner::initial_generation(&saved, now.wall);
@@ -95,7 +79,7 @@ impl Gossiper {
             local: LocalState::new(&config, &saved),
             detector: DetectorState::new(now.moment, &config),
             paths: Paths::default(),
-            rumors: Rumors::new(&config, &extended_config),
+            rumors: Rumors::new(&config),
             health: HealthState::default(),
             programs: ProgramStates {
                 requests,
@@ -113,7 +97,6 @@ impl Gossiper {
             exchanges: Exchanges::new(&mut rng),
             outbox: Outbox::default(),
             config,
-            extended_config,
             rng,
         })
     }
@@ -139,36 +122,30 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Handles a decoded `envelope` that arrived from `source`. Responses to its message go to that source
-    /// only.
+    /// Handles a decoded `message` that arrived from `source`. Responses go to that source only.
     ///
     /// # Errors
     /// Returns a [`RejectedMessageError`] if the whole message was dropped, for example because it is
     /// unsolicited or its source exceeds the rate limit. The drop is counted in
     /// [`drop_counts`](Self::drop_counts). The error is not fatal, and the driver may ignore it.
-    pub fn handle_envelope(
+    pub fn handle_message(
         &mut self,
         now: Time,
         source: MessageSource,
-        mut envelope: Envelope,
+        message: Message,
     ) -> Result<(), RejectedMessageError> {
         self.begin_call(now);
-        envelope
-            .transfer
-            .take_if(|section| self.transfers.driver_drops_sections && section.as_request().is_some());
         let result = match source {
             MessageSource::Datagram { from, len } => {
-                let Message { sender, exchange: exchange_id, body } = envelope.message;
+                let Message { sender, exchange: exchange_id, body, .. } = message;
                 let result = self.receive_datagram_with_notice(
                     &DatagramMetadata { now, source_address: from, datagram_len: len, sender, exchange_id },
                     body,
-                    envelope.health_notice,
-                    envelope.transfer.as_deref(),
                 );
                 self.name_checker().query_name_holder_before_refuting(now, from);
                 result
             }
-            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, envelope),
+            MessageSource::Stream { stream, len } => self.receive_frame(now, stream, len, message),
         };
         if let Err(error) = result {
             self.count_drop(error.reason());
@@ -176,20 +153,6 @@ impl Gossiper {
         self.join_tracker().join_if_caught_up();
         self.end_call(now);
         result
-    }
-
-    /// Handles a `message` that has no optional sections.
-    ///
-    /// # Errors
-    /// See [`handle_envelope`](Self::handle_envelope).
-    pub fn handle_message(
-        &mut self,
-        now: Time,
-        source: MessageSource,
-        message: Message,
-    ) -> Result<(), RejectedMessageError> {
-        self.transfers.driver_drops_sections = true;
-        self.handle_envelope(now, source, message.into())
     }
 
     /// Runs the timers that are due by `now`, such as gossip rounds, probes and expiry. Call it at the time
@@ -218,19 +181,8 @@ impl Gossiper {
 
     /// Returns the next datagram to send or stream operation to perform, or `None` if the queue is empty.
     #[must_use]
-    pub fn poll_network_action(&mut self) -> Option<NetworkAction> {
-        self.outbox.transmits.pop_front()
-    }
-
-    /// Returns the next [network action](Self::poll_network_action) without the optional sections of its
-    /// message. To its peers, a driver that uses this method looks like a release that has no such sections.
-    #[must_use]
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.transfers.driver_drops_sections = true;
-        let is_notice = |action: &NetworkAction| matches!(action, NetworkAction::Datagram { envelope, .. } if envelope.is_only_a_carrier());
-        std::iter::from_fn(|| self.poll_network_action())
-            .find(|action| !is_notice(action))
-            .map(Transmit::from)
+        self.outbox.transmits.pop_front()
     }
 
     /// Returns the next membership or key change event, or `None` if the queue is empty.
@@ -292,12 +244,6 @@ impl Gossiper {
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
-    }
-
-    /// Returns the node's further settings.
-    #[must_use]
-    pub fn extended_config(&self) -> &ExtendedConfig {
-        &self.extended_config
     }
 
     /// Sets the patience: the number of gossip intervals for which probes must fail before a node is marked

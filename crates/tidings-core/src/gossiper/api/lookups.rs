@@ -66,7 +66,7 @@ impl Gossiper {
     /// Peers without health notices do not respond.
     pub fn request_health_receipts(&mut self, now: Time, peers: &[NodeName]) {
         self.begin_call(now);
-        if self.is_active() && self.extended_config.health_notices {
+        if self.is_active() && self.config.health_notices {
             for peer in peers {
                 self.health_notice_handler().send_notice_to_peer(peer.id(), 0, NoticeBody::ReceiptRequest);
             }

@@ -220,10 +220,22 @@ impl Gossiper {
     }
 
     /// Returns whether any former member that this node does not know has been gone for `forget_after`.
-    #[doc(hidden)]
     #[must_use]
     pub fn knows_all_recent_members(&self) -> bool {
         self.lifecycle.join_progress.has_matched_long_running_peer
             || self.has_joined() && self.retention_rules().has_run_for_forget_after(self.cluster.local_id())
+    }
+
+    /// Returns the ids of all known nodes, including this one, in ascending order.
+    #[must_use]
+    pub fn node_ids(&self) -> &[NodeId] {
+        self.cluster.endpoints().ids()
+    }
+
+    /// Returns whether node `id` is live, unreachable or departed. Returns `None` for this node itself and
+    /// for an unknown node.
+    #[must_use]
+    pub fn member_state(&self, id: NodeId) -> Option<MemberState> {
+        self.cluster.member_state(id)
     }
 }

@@ -5,7 +5,6 @@
 use std::net::SocketAddr;
 
 use crate::gossiper::Gossiper;
-use crate::protocol::transfer::tcp_streams::MIN_PROGRESS_BYTES;
 use crate::types::config::AddressFamily;
 use crate::types::node_name::NodeName;
 use crate::types::time::Time;
@@ -14,7 +13,7 @@ use crate::wire::transport::{StreamEnd, StreamId};
 /// # Streams and addresses
 ///
 /// State that is too large for a datagram travels over a stream such as TCP. The node requests stream
-/// operations through [`NetworkAction`](crate::NetworkAction), and the driver reports their progress here.
+/// operations through [`Transmit`](crate::Transmit), and the driver reports their progress here.
 /// The other methods report changes of the network.
 impl Gossiper {
     /// Reports that another node has opened a stream to this one, and returns the id to use for it. Returns
@@ -50,12 +49,6 @@ impl Gossiper {
             self.transfers.scheduler.on_bytes(outbound.fetch.id, len, now.moment);
         }
         self.end_call(now);
-    }
-
-    /// Reports that a few more kilobytes of a frame have arrived on `stream`, for drivers that do not
-    /// [count the bytes](Self::handle_stream_bytes).
-    pub fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
-        self.handle_stream_bytes(now, stream, MIN_PROGRESS_BYTES);
     }
 
     /// Reports that `stream` was closed by the peer or has failed, with `end` as the reason.

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use crate::gossiper::{Gossiper, program_dispatch};
 use crate::protocol::exchange::rounds::Rounds;
 use crate::state::owner::persist_queue::SlowDiskOutcome;
-use crate::state::owner::{PersistMark, PersistRequest, SavePayload, SaveRequest};
+use crate::state::owner::{PersistMark, SaveRequest};
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::types::version::Version;
@@ -17,36 +17,24 @@ use crate::types::version::Version;
 /// # Persistence
 ///
 /// If [`Config::durable`](crate::Config::durable) is set, the node waits for its generation and its writes to
-/// be saved before it sends them. Take each save from [`poll_persist`](Self::poll_persist), write it to disk,
+/// be saved before it sends them. Take each save from [`poll_save`](Self::poll_save), write it to disk,
 /// and report the result. After a restart, pass the saved state in
 /// [`Identity::saved`](crate::Identity::saved).
 impl Gossiper {
-    /// Returns the whole state to save to disk, if a save is needed.
+    /// Returns the next save, if one is needed: only the changes since the last save if they fit into
+    /// `max_change_bytes`, and the whole state otherwise. A driver without a journal passes 0, and always gets
+    /// the whole state.
     ///
     /// Only one save is in flight at a time: this returns `None` until the driver has called
     /// [`handle_persisted`](Self::handle_persisted) or [`handle_persist_failed`](Self::handle_persist_failed)
     /// for the previous one.
-    #[must_use]
-    pub fn poll_persist(&mut self) -> Option<PersistRequest> {
-        match self.poll_save(0)? {
-            SaveRequest { mark, what: SavePayload::Whole(saved) } => Some(PersistRequest { mark, saved }),
-            SaveRequest { what: SavePayload::Changes(_), .. } => {
-                unreachable!("changes never fit into zero bytes")
-            }
-        }
-    }
-
-    /// Returns the next save for a driver that keeps a journal: only the changes since the last save if they
-    /// fit into `max_change_bytes`, and the whole state otherwise. Pass 0 to always get the whole state.
-    ///
-    /// Call this instead of [`poll_persist`](Self::poll_persist), and report the result in the same way.
     #[must_use]
     pub fn poll_save(&mut self, max_change_bytes: usize) -> Option<SaveRequest> {
         let Rounds { now: moment, wall, .. } = self.rounds;
         self.local.owner.poll_save(&self.cluster, Time { moment, wall }, max_change_bytes)
     }
 
-    /// Reports that the [`PersistRequest`] identified by `mark` is safely on disk. The writes that waited for
+    /// Reports that the [`SaveRequest`] identified by `mark` is safely on disk. The writes that waited for
     /// it become visible.
     pub fn handle_persisted(&mut self, now: Time, mark: PersistMark) {
         self.begin_call(now);
@@ -61,7 +49,7 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Reports that the [`PersistRequest`] identified by `mark` is still not saved after a quarter of a
+    /// Reports that the [`SaveRequest`] identified by `mark` is still not saved after a quarter of a
     /// second. Call it again after each further quarter of a second.
     ///
     /// Status writes made with [`announce`](Self::announce) then overtake the durable writes that wait for
@@ -83,7 +71,7 @@ impl Gossiper {
         renumbered_versions
     }
 
-    /// Reports that the [`PersistRequest`] identified by `mark` could not be saved. All durable writes that
+    /// Reports that the [`SaveRequest`] identified by `mark` could not be saved. All durable writes that
     /// wait for the disk are dropped. The node requests another save of the remaining state after one
     /// gossip interval.
     pub fn handle_persist_failed(&mut self, now: Time, mark: PersistMark) {
@@ -98,7 +86,7 @@ impl Gossiper {
         self.end_call(now);
     }
 
-    /// Returns the mark (the id) of the [`PersistRequest`](crate::PersistRequest) that must complete before
+    /// Returns the mark (the id) of the [`SaveRequest`] that must complete before
     /// all currently visible state is durable. Returns `None` if that state is already saved, or if there is
     /// no disk.
     #[must_use]

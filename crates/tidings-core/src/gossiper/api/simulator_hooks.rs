@@ -1,4 +1,4 @@
-//! The public hooks for simulators, and for checkers that verify the protocol's invariants at every step.
+//! The hooks for simulators, and for checkers that verify the protocol's invariants at every step.
 //!
 //! They expose internal state by node id, and can start a large cluster without simulating each join.
 
@@ -48,54 +48,26 @@ pub struct BookkeepingStats {
     pub wanted: usize,
 }
 
-/// # Hooks for simulators
-///
-/// These methods serve simulators and invariant checkers. Applications do not need them.
-impl Gossiper {
+/// The methods of [`Gossiper`] for simulators and invariant checkers.
+pub trait SimulatorHooks {
     /// Returns how many gossip rounds this node has run since it started, broken down by the kind of partner
     /// contacted.
     #[must_use]
-    pub fn round_targets(&self) -> RoundTargets {
-        self.rounds.targets
-    }
+    fn round_targets(&self) -> RoundTargets;
 
     /// Returns whether `message` is a rumor, or delivers updates that a rumor advertised. Call it before this
     /// node handles the message.
     #[must_use]
-    pub fn is_rumor_delivery(&self, message: &Message) -> bool {
-        if let Body::Ack2(batch) = &message.body {
-            return batch.deltas.first().is_some_and(|delta| {
-                self.transfers.needs.is_update_awaited_from_rumor(delta.owner, message.exchange)
-            });
-        }
-        matches!(message.body, Body::Rumor(_))
-    }
-
-    /// Returns the ids of all known nodes, including this one, in ascending order.
-    #[must_use]
-    pub fn node_ids(&self) -> &[NodeId] {
-        self.cluster.endpoints().ids()
-    }
+    fn is_rumor_delivery(&self, message: &Message) -> bool;
 
     /// Returns this node's replica of node `id`, or `None` if that node is unknown. For this node's own id,
     /// returns its own state.
     #[must_use]
-    pub fn replica(&self, id: NodeId) -> Option<&Replica> {
-        Some(self.cluster.endpoint(id)?.replica())
-    }
+    fn replica(&self, id: NodeId) -> Option<&Replica>;
 
     /// Returns the newest known generation and heartbeat of node `id`, or `None` if it is unknown.
     #[must_use]
-    pub fn heartbeat_state(&self, id: NodeId) -> Option<HeartbeatState> {
-        Some(self.cluster.endpoint(id)?.heartbeat_state())
-    }
-
-    /// Returns whether node `id` is live, unreachable or departed. Returns `None` for this node itself and
-    /// for an unknown node.
-    #[must_use]
-    pub fn member_state(&self, id: NodeId) -> Option<MemberState> {
-        self.cluster.member_state(id)
-    }
+    fn heartbeat_state(&self, id: NodeId) -> Option<HeartbeatState>;
 
     /// Returns the time by which node `id` will be marked as unreachable at the latest, if no further
     /// heartbeat arrives.
@@ -104,22 +76,71 @@ impl Gossiper {
     /// rate when this node last evaluated `id`. This node may re-evaluate `id` only once in three heartbeat
     /// intervals. And it marks no node as unreachable for a while after a local pause.
     #[must_use]
-    pub fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
-        self.detection_rules(self.rounds.now).silence_detection_deadline(id)
-    }
+    fn silence_deadline(&self, id: NodeId) -> Option<Moment>;
 
     /// Returns when the unreachable node `id` stopped responding, as recorded when it was marked as
     /// unreachable. Returns `None` if it was not marked. The node becomes live again only on proof that it
     /// ran after this time.
     #[must_use]
-    pub fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
+    fn unanswered_since(&self, id: NodeId) -> Option<Moment>;
+
+    /// Returns the sizes of this node's internal tables and queues at `now`.
+    #[must_use]
+    fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats;
+
+    /// Lets this node share identical node records with all gossipers in this process that use the same
+    /// `interner`. This saves memory and does not change behaviour. It has no benefit with one gossiper per
+    /// process.
+    fn set_interner(&mut self, interner: Interner);
+
+    /// Captures the current state of `nodes`, to pass to [`warm_start`](Self::warm_start) on each of them.
+    #[must_use]
+    fn warm_start_nodes<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> PreloadedMembers
+    where
+        Self: 'a;
+
+    /// Returns whether the node `id` has recovered so recently that flap damping may apply to it.
+    #[must_use]
+    fn has_recovered_recently(&self, id: NodeId) -> bool;
+
+    /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no
+    /// events and no rumors, and leaves already known nodes unchanged. Simulations use it to begin with a
+    /// large cluster.
+    fn warm_start(&mut self, now: Time, members: &PreloadedMembers);
+}
+
+impl SimulatorHooks for Gossiper {
+    fn round_targets(&self) -> RoundTargets {
+        self.rounds.targets
+    }
+
+    fn is_rumor_delivery(&self, message: &Message) -> bool {
+        if let Body::Ack2(batch) = &message.body {
+            return batch.deltas.first().is_some_and(|delta| {
+                self.transfers.needs.is_update_awaited_from_rumor(delta.owner, message.exchange)
+            });
+        }
+        matches!(message.body, Body::Rumor(_))
+    }
+
+    fn replica(&self, id: NodeId) -> Option<&Replica> {
+        Some(self.cluster.endpoint(id)?.replica())
+    }
+
+    fn heartbeat_state(&self, id: NodeId) -> Option<HeartbeatState> {
+        Some(self.cluster.endpoint(id)?.heartbeat_state())
+    }
+
+    fn silence_deadline(&self, id: NodeId) -> Option<Moment> {
+        self.detection_rules(self.rounds.now).silence_detection_deadline(id)
+    }
+
+    fn unanswered_since(&self, id: NodeId) -> Option<Moment> {
         let outage = self.detection_rules(self.rounds.now).outage(id)?;
         (self.member_state(id) == Some(MemberState::Unreachable)).then_some(outage.unanswered_since)
     }
 
-    /// Returns the sizes of this node's internal tables and queues at `now`.
-    #[must_use]
-    pub fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats {
+    fn bookkeeping_stats(&self, now: Moment) -> BookkeepingStats {
         BookkeepingStats {
             exchanges: self.exchanges.pending.len(),
             oldest_exchange: self
@@ -143,31 +164,22 @@ impl Gossiper {
             wanted: self.transfers.needs.pull_count(),
         }
     }
-    /// Lets this node share identical node records with all gossipers in this process that use the same
-    /// `interner`. This saves memory and does not change behaviour. It has no benefit with one gossiper per
-    /// process.
-    pub fn set_interner(&mut self, interner: Interner) {
+
+    fn set_interner(&mut self, interner: Interner) {
         self.cluster.set_interner(interner);
     }
 
-    /// Captures the current state of `nodes`, to pass to [`warm_start`](Self::warm_start) on each of them.
-    #[must_use]
-    pub fn warm_start_nodes<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> PreloadedMembers {
+    fn warm_start_nodes<'a>(nodes: impl IntoIterator<Item = &'a Self>) -> PreloadedMembers {
         PreloadedMembers::new(
             nodes.into_iter().map(|node| (node.cluster.local_id(), node.cluster.own_endpoint())),
         )
     }
 
-    /// Returns whether the node `id` has recovered so recently that flap damping may apply to it.
-    #[must_use]
-    pub fn has_recovered_recently(&self, id: NodeId) -> bool {
+    fn has_recovered_recently(&self, id: NodeId) -> bool {
         self.detection_rules(self.rounds.now).recent_recovery(id).is_some()
     }
 
-    /// Adds all `members` as live nodes, as if this node had known them for a long time. This produces no
-    /// events and no rumors, and leaves already known nodes unchanged. Simulations use it to begin with a
-    /// large cluster.
-    pub fn warm_start(&mut self, now: Time, members: &PreloadedMembers) {
+    fn warm_start(&mut self, now: Time, members: &PreloadedMembers) {
         self.begin_call(now);
         let expected_interval = self
             .detection_rules(now.moment)

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::gossiper::{Gossiper, Identity};
+use crate::internal::SimulatorHooks;
 use crate::protocol::failure::detection::FailureDetection;
 use crate::protocol::failure::detection_rules::DetectionRules;
 use crate::types::config::Config;
@@ -17,8 +18,8 @@ use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::MemberState::{self, Live, Unreachable};
 use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Heartbeat, HeartbeatState};
-use crate::wire::envelope::NetworkAction;
 use crate::wire::message::{Body, Evidence};
+use crate::wire::transport::Transmit;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -95,9 +96,9 @@ impl Observer {
 
     /// Returns a report that the probes of `reporters` have been failing for `duration`.
     fn evidence(&self, peer: NodeId, reporters: &[NodeId], duration: Duration) -> Evidence {
-        let head = self.node.cluster.endpoint(peer).unwrap().heartbeat_entry(peer, self.now.moment);
+        let heartbeat = self.node.cluster.endpoint(peer).unwrap().heartbeat_entry(peer, self.now.moment);
         let accusers = reporters.iter().map(|&reporter| (reporter, 8)).collect();
-        Evidence { heartbeat: head, since: duration, until: Duration::ZERO, accusers }
+        Evidence { heartbeat, since: duration, until: Duration::ZERO, accusers }
     }
 
     fn report(&mut self, peer: NodeId, reporters: &[NodeId], duration: Duration) {
@@ -141,8 +142,8 @@ impl Observer {
     /// Removes and returns the datagrams that the node has sent.
     fn sent(&mut self) -> Vec<Body> {
         let to_body = |action| {
-            let NetworkAction::Datagram { envelope, .. } = action else { panic!("{action:?}") };
-            envelope.message.body
+            let Transmit::Datagram { message, .. } = action else { panic!("{action:?}") };
+            message.body
         };
         self.node.outbox.transmits.drain(..).map(to_body).collect()
     }

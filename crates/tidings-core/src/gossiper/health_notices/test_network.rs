@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::internal::{Body, Delta, SimulatorHooks};
 use crate::wire::health_notice::MAX_NOTICE_DATAGRAM;
 use crate::{
-    ArrivalPath, Body, Config, Delta, Envelope, EventKind, Gossiper, Identity, Key, MessageCodec,
-    MessageSource, Moment, NetworkAction, NodeName, Revision, Rng, Time, Value, WallClock,
+    ArrivalPath, Config, EventKind, Gossiper, Identity, Key, Message, MessageCodec, MessageSource, Moment,
+    NodeName, Revision, Rng, Time, Transmit, Value, WallClock,
 };
 
 pub(super) const OWNER: usize = 0;
@@ -18,7 +19,7 @@ const STEP: Duration = Duration::from_millis(25);
 pub(super) struct Datagram {
     pub from: usize,
     pub to: usize,
-    pub envelope: Envelope,
+    pub message: Message,
 }
 
 pub(super) struct Network {
@@ -43,8 +44,8 @@ pub(super) fn name(index: usize) -> NodeName {
     NodeName::new(&format!("node-{index}")).unwrap()
 }
 
-pub(super) fn encoded_len(envelope: &Envelope) -> usize {
-    MessageCodec::new("test").encode_envelope(envelope).len()
+pub(super) fn encoded_len(message: &Message) -> usize {
+    MessageCodec::new("test").encode(message).len()
 }
 
 impl Network {
@@ -132,16 +133,14 @@ impl Network {
             }
             self.rng.shuffle(&mut datagrams);
             for mut datagram in datagrams {
-                if datagram.envelope.health_notice.is_some()
-                    && !matches!(datagram.envelope.message.body, Body::Ack(_))
-                {
-                    assert!(encoded_len(&datagram.envelope) <= MAX_NOTICE_DATAGRAM);
+                if matches!(datagram.message.body, Body::HealthNotice(_)) {
+                    assert!(encoded_len(&datagram.message) <= MAX_NOTICE_DATAGRAM);
                     self.notices.push(datagram.clone());
                     if self.rng.random_below(100) < self.loss_percent {
                         continue;
                     }
                 }
-                if withhold_deltas(&mut datagram.envelope.message.body) {
+                if withhold_deltas(&mut datagram.message.body) {
                     self.deliver(&datagram);
                 }
             }
@@ -150,21 +149,17 @@ impl Network {
 
     pub(super) fn take_output(&mut self, from: usize) -> Vec<Datagram> {
         let to_datagram = |action| {
-            let NetworkAction::Datagram { to, envelope } = action else { return None };
-            Some(Datagram { from, to: (0..100).find(|index| address(*index) == to)?, envelope })
+            let Transmit::Datagram { to, message } = action else { return None };
+            Some(Datagram { from, to: (0..100).find(|index| address(*index) == to)?, message })
         };
-        std::iter::from_fn(|| self.nodes[from].poll_network_action()).filter_map(to_datagram).collect()
+        std::iter::from_fn(|| self.nodes[from].poll_transmit()).filter_map(to_datagram).collect()
     }
 
     pub(super) fn deliver(&mut self, datagram: &Datagram) {
         let codec = MessageCodec::new("test");
-        let bytes = codec.encode_envelope(&datagram.envelope);
+        let bytes = codec.encode(&datagram.message);
         let source = MessageSource::Datagram { from: address(datagram.from), len: bytes.len() };
-        let _ = self.nodes[datagram.to].handle_envelope(
-            self.now,
-            source,
-            codec.decode_envelope(&bytes, 0).unwrap(),
-        );
+        let _ = self.nodes[datagram.to].handle_message(self.now, source, codec.decode(&bytes, 0).unwrap());
         self.check_lookups(datagram.to);
     }
 
@@ -197,11 +192,11 @@ impl Network {
 
 /// Replaces the deltas in `body` with their announcements. Returns whether anything is left to deliver.
 fn withhold_deltas(body: &mut Body) -> bool {
-    let announce = |delta: Delta| crate::DigestEntry { max: delta.max, ..delta.digest_entry() };
-    if let Body::Ack(crate::Ack { digest_entries: lines, deltas, .. })
-    | Body::Rumor(crate::Rumor { digest_entries: lines, deltas, .. }) = body
+    let announce = |delta: Delta| crate::internal::DigestEntry { max: delta.max, ..delta.digest_entry() };
+    if let Body::Ack(crate::internal::Ack { digest_entries, deltas, .. })
+    | Body::Rumor(crate::internal::Rumor { digest_entries, deltas, .. }) = body
     {
-        lines.extend(deltas.drain(..).map(announce));
+        digest_entries.extend(deltas.drain(..).map(announce));
     } else if let Body::Ack2(batch) = body {
         batch.deltas.clear();
     }

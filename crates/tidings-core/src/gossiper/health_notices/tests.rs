@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use super::test_network::{Datagram, Network, OWNER, address, encoded_len, name};
+use crate::internal::{Body, DeltaSpan, DigestEntry, SimulatorHooks};
 use crate::state::outbox::build_message;
 use crate::wire::health_notice::{Cursor, HealthNotice, NoticeBody, Page, PageEnd, PageRequest};
-use crate::{
-    Body, DeltaBatch, DeltaSpan, DigestEntry, Entry, Envelope, Generation, Key, Lifetime, Transmit, Value,
-    Version,
-};
+use crate::{Entry, Generation, Key, Lifetime, Value, Version};
 
 const WEB: &str = "service/web/1";
 const DB: &str = "service/db/1";
@@ -30,11 +28,9 @@ fn restart_owner(network: &mut Network) {
 /// Builds a notice from node `from` to node `to`, which echoes the right token if `is_solicited`.
 fn forge(network: &Network, [from, to]: [usize; 2], is_solicited: bool, body: NoticeBody) -> Datagram {
     let token = network.nodes[to].address_validator.rumor_token(address(from), network.now.moment);
-    let mut envelope =
-        Envelope::from(build_message(&network.nodes[from].cluster, 0, Body::Ack2(DeltaBatch::default())));
-    envelope.health_notice =
-        Some(HealthNotice { echo: if is_solicited { token } else { !token }, body: Box::new(body) });
-    Datagram { from, to, envelope }
+    let notice = HealthNotice { echo: if is_solicited { token } else { !token }, body: Box::new(body) };
+    let message = build_message(&network.nodes[from].cluster, 0, Body::HealthNotice(notice));
+    Datagram { from, to, message }
 }
 
 fn forged_page(network: &Network, key: &str, version: u64) -> NoticeBody {
@@ -249,8 +245,8 @@ fn unvalidated_address_gets_at_most_three_times_its_bytes() {
         Datagram { from: STRANGER, ..forge(&network, [1, OWNER], true, NoticeBody::Request(request)) };
     network.deliver(&request);
     let responses = network.take_output(OWNER).into_iter().filter(|datagram| datagram.to == STRANGER);
-    let sent_bytes: usize = responses.map(|datagram| encoded_len(&datagram.envelope)).sum();
-    assert!((1..=3 * encoded_len(&request.envelope)).contains(&sent_bytes), "{sent_bytes}");
+    let sent_bytes: usize = responses.map(|datagram| encoded_len(&datagram.message)).sum();
+    assert!((1..=3 * encoded_len(&request.message)).contains(&sent_bytes), "{sent_bytes}");
 }
 
 #[test]
@@ -260,7 +256,7 @@ fn node_behind_a_long_queue_serves_few_listings_and_continues_those() {
             let revision = network.nodes[peer].cluster.digest_entry(name(OWNER).id());
             let request = PageRequest { revision, page_count: 3, cursor: cursor.clone() };
             network.deliver(&forge(network, [peer, OWNER], true, NoticeBody::Request(request)));
-            network.take_output(OWNER).iter().any(|datagram| datagram.envelope.health_notice.is_some())
+            network.take_output(OWNER).iter().any(|datagram| datagram.message.body.health_notice().is_some())
         };
         (1..6).filter(is_served).collect::<Vec<_>>()
     };
@@ -281,16 +277,6 @@ fn node_behind_a_long_queue_serves_few_listings_and_continues_those() {
 
     network.nodes[OWNER].handle_neighbours(network.now, (1..6).map(address).collect());
     assert_eq!(served_peers(&mut network, None), [1, 2, 3, 4, 5]);
-}
-
-#[test]
-fn driver_without_envelopes_sends_no_notices() {
-    let mut network = registered(2);
-    network.nodes[OWNER].request_health_receipts(network.now, &[name(1)]);
-    while let Some(transmit) = network.nodes[OWNER].poll_transmit() {
-        let empty_batch = Body::Ack2(DeltaBatch::default());
-        assert!(!matches!(transmit, Transmit::Datagram { message, .. } if message.body == empty_batch));
-    }
 }
 
 #[test]

@@ -119,8 +119,7 @@ impl SharedMap {
         let is_changed = !previous.is_some_and(|previous| previous.has_same_content(record));
         self.checksum = self.checksum - previous.map_or(0, SharedRecord::checksum) + record.checksum();
         self.size = size;
-        // Multiples of 1,000 are skipped, because release 0.1.3 gave them to readers who had seen no record.
-        self.index += if (self.index + 1).is_multiple_of(1_000) { 2 } else { 1 };
+        self.index += 1;
         let content_index = self.index_of_key(record.key()).filter(|_| !is_changed).unwrap_or(self.index);
         self.content_index = self.content_index.max(content_index);
         *self.updates.entry(record.key().clone()).or_default() |= is_changed;

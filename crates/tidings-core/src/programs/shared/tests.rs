@@ -3,7 +3,8 @@
 use super::announcement::Seal;
 use super::survey::Peer;
 use super::*;
-use crate::{Entry, Generation, Gossiper, Identity, NodeName, Replica, Version, WallClock};
+use crate::internal::Replica;
+use crate::{Entry, Generation, Gossiper, Identity, NodeName, Version, WallClock};
 
 const NOW: Time = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 
@@ -106,15 +107,6 @@ fn queued_records_share_versions_of_up_to_64_kib() {
     let later = NOW.moment + Duration::from_secs(1);
     let writes = std::iter::from_fn(|| node.next_record_write(&replica(&[]), later));
     assert_eq!(writes.map(|write| write.len()).collect::<Vec<_>>(), [256, 44]);
-}
-
-#[test]
-fn index_of_a_record_is_no_multiple_of_1000() {
-    let mut map = participant(&[]).map;
-    for name in 0..2_000 {
-        assert!(map.merge(&record(&name.to_string())));
-        assert_ne!(map.index_of_prefix("") % 1_000, 0);
-    }
 }
 
 #[test]

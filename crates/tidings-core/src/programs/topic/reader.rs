@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::cursor::{DeliveryCursor, TopicCursor};
 use super::departures::PublisherView;
-use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic, numbering};
+use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic};
 use crate::state::replica::Replica;
 use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::{NodeId, NodeName};
@@ -147,7 +147,6 @@ impl TopicReader {
     }
 
     /// Makes this copy of `original`, which has advanced past all of its deliveries, as compact as `original`.
-    #[doc(hidden)]
     pub fn catch_up_with(&mut self, original: &Self) {
         if self.revision == original.revision {
             self.caught_up_at = original.caught_up_at;
@@ -165,14 +164,12 @@ impl TopicReader {
     }
 
     /// Returns whether this reader has a place in the messages of `publisher`, without which it notices no loss.
-    #[doc(hidden)]
     #[must_use]
     pub fn follows(&self, publisher: NodeId) -> bool {
         self.publishers.get(&publisher).is_some_and(|progress| !progress.is_first_read)
     }
 
     /// Moves this reader back to just before `message`.
-    #[doc(hidden)]
     pub fn rewind_to(&mut self, message: &Publication) {
         let cursor = TopicCursor { last_read_seq: message.seq - 1, ..message.cursor.0 };
         self.set_cursor(message.node.id(), cursor);
@@ -318,11 +315,10 @@ struct DeliveryCollector<'a> {
 
 impl DeliveryCollector<'_> {
     /// Moves the cursor back to the start of `range` if the publisher has restarted with lower numbers than
-    /// those already read. Either it lost its state and its clock went back, which only its own node can tell
-    /// from a stale replica, or it was downgraded.
+    /// those already read. It has then lost its state and its clock went back, which only its own node can tell
+    /// from a stale replica.
     fn rewind_if_renumbered(&mut self, range: SequenceRange, generation: Generation, is_own: bool) {
-        let has_clock_gone_back = is_own && range.last < self.cursor.last_read_seq;
-        if has_clock_gone_back || numbering::is_after_downgrade(range.first, self.cursor.range_start_seq) {
+        if is_own && range.last < self.cursor.last_read_seq {
             self.advance_generation(generation);
             self.cursor.range_start_seq = range.first - 1;
             self.cursor.last_read_seq = range.first - 1;

@@ -84,10 +84,7 @@ pub(super) fn recent_change_fingerprints(
         .filter(|change| change.is_new_owner())
         .map(|change| fingerprint(&cluster.digest_entry(change.id), summary))
         .collect();
-    Some(DigestFingerprints {
-        is_whole: recent_changes.len() <= max_fingerprints,
-        fingerprints: fingerprints,
-    })
+    Some(DigestFingerprints { is_whole: recent_changes.len() <= max_fingerprints, fingerprints })
 }
 
 /// Compares a peer's fingerprints (two-byte hashes of digest entries) with this node's recent changes, and

@@ -78,7 +78,7 @@ impl HeartbeatRelay<'_> {
         };
         let short_heartbeats: Vec<_> = selected_nodes.map(to_short_heartbeat).collect();
         *self.short_heartbeat_cursor = start_index + short_heartbeats.len();
-        Some(ShortHeartbeats { first: u32::try_from(start_index).ok()?, short_heartbeats: short_heartbeats })
+        Some(ShortHeartbeats { first: u32::try_from(start_index).ok()?, short_heartbeats })
     }
 
     /// Reconstructs a full heartbeat from a short one. `node_index` is the node's position in order of id, so

@@ -78,11 +78,11 @@ impl FailureDetection<'_> {
     /// Asks a random live peer for a later heartbeat of the node `id`. This uses a request for an indirect probe,
     /// because every report on one carries the helper's newest heartbeat.
     pub(crate) fn request_later_heartbeat(&mut self, id: NodeId) {
-        let Some(head) = self.rules().newest_heartbeat(id) else { return };
+        let Some(heartbeat) = self.rules().newest_heartbeat(id) else { return };
         let partners = self.contacts.gossip_partners_in_state(self.cluster, MemberState::Live);
         if let Some(&helper) = self.rng.pick(&partners) {
             let evidence =
-                Evidence { heartbeat: head, since: head.age, until: head.age, accusers: Vec::new() };
+                Evidence { heartbeat, since: heartbeat.age, until: heartbeat.age, accusers: Vec::new() };
             self.send_to_member(helper, Body::IndirectProbe(evidence));
         }
     }
@@ -230,9 +230,9 @@ impl FailureDetection<'_> {
     /// suspected node. If the suspected node is this node, queues a refutation instead. The caller must
     /// already have applied the heartbeat in `evidence`.
     pub(crate) fn merge_evidence(&mut self, evidence: &Evidence) {
-        let Evidence { heartbeat: head, since, until, accusers: reports } = evidence;
+        let Evidence { heartbeat, since, until, accusers: reports } = evidence;
         let now = self.now.moment;
-        let id = head.id;
+        let id = heartbeat.id;
         if id == self.cluster.local_id() {
             self.refute_suspicion_of_self();
             return;
@@ -388,12 +388,7 @@ impl FailureDetection<'_> {
                 reported_suspicion.map_or(evidence_age, |suspicion| now.since(suspicion.latest_failure_at));
             self.send_to_member(
                 recipient,
-                Body::ProbeReport(Evidence {
-                    heartbeat: heartbeat,
-                    since: evidence_age,
-                    until,
-                    accusers: reports,
-                }),
+                Body::ProbeReport(Evidence { heartbeat, since: evidence_age, until, accusers: reports }),
             );
         }
     }
@@ -496,12 +491,7 @@ impl DetectionRules<'_> {
         let verdict_at = self.outage(id)?.unanswered_since + self.config.patience_duration();
         let heartbeat = self.cluster.endpoint(id)?.heartbeat_entry(id, self.now);
         let age = self.now.since(verdict_at);
-        Some(Evidence {
-            heartbeat: heartbeat,
-            since: age,
-            until: age,
-            accusers: vec![(self.cluster.local_id(), 2)],
-        })
+        Some(Evidence { heartbeat, since: age, until: age, accusers: vec![(self.cluster.local_id(), 2)] })
     }
 
     /// Builds a refutation, which states that the node `id` was alive at `alive_at`. Returns `None` for an
@@ -509,6 +499,6 @@ impl DetectionRules<'_> {
     pub(super) fn build_refutation(&self, id: NodeId, alive_at: Moment) -> Option<Evidence> {
         let heartbeat = self.newest_heartbeat(id)?;
         let age = self.now.since(alive_at);
-        Some(Evidence { heartbeat: heartbeat, since: age, until: age, accusers: Vec::new() })
+        Some(Evidence { heartbeat, since: age, until: age, accusers: Vec::new() })
     }
 }

@@ -200,8 +200,8 @@ impl FailureDetection<'_> {
     /// Decides whether a node that this node has just learned of starts as live or as unreachable.
     /// `is_unreachable` says whether the peer that reported the node considers it unreachable.
     ///
-    /// A node with a stale heartbeat starts as unreachable in any case, because that peer may run an earlier
-    /// release or may have just resumed from a long pause.
+    /// A node with a stale heartbeat starts as unreachable in any case, because that peer may have just
+    /// resumed from a long pause.
     pub(crate) fn decide_initial_member_state(&mut self, id: NodeId, is_unreachable: bool) {
         let now = self.now.moment;
         if self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed()) {

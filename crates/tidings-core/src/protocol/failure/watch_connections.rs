@@ -14,9 +14,9 @@ use crate::state::outbox::{self, Outbox};
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::version::Generation;
-use crate::wire::envelope::NetworkAction;
 use crate::wire::message::{Body, Sender};
 use crate::wire::transport::StreamId;
+use crate::wire::transport::Transmit;
 
 /// The maximum number of watch connections that other nodes may have open to this node. More than one is
 /// needed while nodes disagree about the ring, or if they may gossip only with certain neighbours.
@@ -199,7 +199,7 @@ impl WatchHandler<'_> {
             is_answered: false,
             is_established: false,
         });
-        self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
+        self.outbox.transmits.push_back(Transmit::Open { stream, to: address });
         self.send(stream, Body::Watch);
     }
 
@@ -250,11 +250,11 @@ impl WatchHandler<'_> {
 
     fn close(&mut self, stream: StreamId) {
         self.watches.remove(stream);
-        self.outbox.transmits.push_back(NetworkAction::Close { stream });
+        self.outbox.transmits.push_back(Transmit::Close { stream });
     }
 
     fn send(&mut self, stream: StreamId, body: Body) {
         let message = outbox::build_message(self.cluster, 0, body);
-        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope: message.into() });
+        self.outbox.transmits.push_back(Transmit::Frame { stream, message: message.into() });
     }
 }

@@ -1,6 +1,6 @@
 //! Handles received health notices, and keeps the views in step with the replicas.
 //!
-//! A notice travels on an empty ACK2, which earlier releases accept and ignore. Its exchange id is the token for
+//! A notice travels in a datagram of its own. Its exchange id is the token for
 //! its destination, and a response echoes that id.
 
 mod joining;
@@ -28,7 +28,7 @@ use crate::types::state_size::StateSize;
 use crate::types::time::{Moment, Time};
 use crate::types::version::Revision;
 use crate::wire::health_notice::{HealthNotice, MAX_NOTICE_DATAGRAM, NoticeBody, Page, PageRequest};
-use crate::wire::message::{Body, DeltaBatch};
+use crate::wire::message::Body;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError};
 
 /// Requests, serves and merges health notices, and keeps the views in step with the replicas.
@@ -263,12 +263,6 @@ impl HealthNoticeHandler<'_> {
     fn send_notice(&mut self, to: SocketAddr, echo: u32, body: NoticeBody) {
         let token = self.address_validator.rumor_token(to, self.now);
         let notice = HealthNotice { echo, body: Box::new(body) };
-        self.outbox.send_with_notice(
-            self.cluster,
-            to,
-            token,
-            Body::Ack2(DeltaBatch::default()),
-            Some(notice),
-        );
+        self.outbox.send_datagram(self.cluster, to, token, Body::HealthNotice(notice));
     }
 }

@@ -66,7 +66,6 @@ pub(crate) struct PieceRequest {
     pub peer_address: SocketAddr,
     pub exchange_id: u32,
     pub message_body: FetchPieces,
-    pub transfer: TransferRequest,
 }
 
 /// The result of handling a received piece (a datagram-sized fragment of a large delta).
@@ -121,8 +120,12 @@ impl PartialDelta {
         PieceRequest {
             peer_address: self.peer_address,
             exchange_id: self.exchange_id,
-            message_body: FetchPieces { digest_entry: self.digest_entry, offset, count },
-            transfer: self.request.clone(),
+            message_body: FetchPieces {
+                digest_entry: self.digest_entry,
+                offset,
+                count,
+                transfer: self.request.clone(),
+            },
         }
     }
 
@@ -317,7 +320,7 @@ pub(crate) struct EncodedDeltaCache(LruList<EncodedDelta>);
 #[derive(Debug)]
 struct EncodedDelta {
     digest_entry: DigestEntry,
-    chunks: Option<ChunkRequest>,
+    chunks: ChunkRequest,
     encoded_at: Moment,
     checksum: u32,
     encoded_bytes: Vec<u8>,
@@ -337,26 +340,25 @@ impl EncodedDeltaCache {
     /// The time after which an unused delta is evicted.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Returns the pieces that `request` and `chunks` ask for, each of at most `max_piece_len` bytes. Calls
+    /// Returns the pieces that `request` asks for, each of at most `max_piece_len` bytes. Calls
     /// `build_part` if they are not cached.
     pub(crate) fn requested_pieces(
         &mut self,
         request: &FetchPieces,
-        chunks: Option<&ChunkRequest>,
         max_piece_len: usize,
         now: Moment,
         build_part: impl FnOnce() -> Option<TransferPart>,
     ) -> Vec<Piece> {
         self.expire(now);
         let digest_entry = request.digest_entry;
-        let cached =
-            self.0.take(|cached| cached.digest_entry == digest_entry && cached.chunks.as_ref() == chunks);
+        let chunks = &request.transfer.chunks;
+        let cached = self.0.take(|cached| cached.digest_entry == digest_entry && cached.chunks == *chunks);
         let encode = || {
             let encoded_bytes = build_part()?.encode();
             let checksum = crc32fast::hash(&encoded_bytes);
             Some(EncodedDelta {
                 digest_entry,
-                chunks: chunks.cloned(),
+                chunks: chunks.clone(),
                 encoded_at: now,
                 checksum,
                 encoded_bytes,

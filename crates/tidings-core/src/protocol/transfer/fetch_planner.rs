@@ -222,10 +222,7 @@ impl FetchPlanner<'_> {
     /// Returns whether this joining node has to fetch the whole of a `delta` that a datagram has brought in part.
     /// Applying the part would make the join depend on a sender that may be slow (rule J1).
     pub(crate) fn declines_truncated_delta(&self, delta: &Delta) -> bool {
-        delta.through < delta.max
-            && !self.has_joined
-            && !self.transfers.driver_drops_sections
-            && !self.transfers.needs.has_partial_state(delta.owner)
+        delta.through < delta.max && !self.has_joined && !self.transfers.needs.has_partial_state(delta.owner)
     }
 
     /// Requests the [declined](Self::declines_truncated_delta) `deltas` from the peer at the validated `address`.

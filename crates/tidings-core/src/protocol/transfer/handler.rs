@@ -21,10 +21,10 @@ use crate::types::rng::Rng;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 use crate::types::version::Version;
-use crate::wire::envelope::{Envelope, NetworkAction};
 use crate::wire::message::{Body, Fetch};
-use crate::wire::transfer_section::{FetchId, TransferRequest, TransferSection};
+use crate::wire::transfer_section::{FetchId, TransferRequest};
 use crate::wire::transport::StreamId;
+use crate::wire::transport::Transmit;
 
 /// The maximum size of a FETCH request on a stream, in bytes.
 const MAX_FETCH_REQUEST_BYTES: usize = 256 << 10;
@@ -34,8 +34,6 @@ pub(crate) struct TransferHandler<'a> {
     pub config: &'a Config,
     pub cluster: &'a Cluster,
     pub rtt_estimator: &'a RttEstimator,
-    pub allows_compression: bool,
-    pub accepts_chunks: bool,
     pub streams: &'a mut Streams,
     pub needs: &'a Needs,
     pub join_progress: &'a JoinProgress,
@@ -56,29 +54,29 @@ impl TransferHandler<'_> {
             self.fetch_in_pieces(now, fetch.id, address, owner, cursor);
             return;
         }
-        let mut lines: Vec<_> = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
+        let mut digest_entries: Vec<_> = owners.map(|owner| self.cluster.digest_entry(owner)).collect();
         let is_refetch =
-            fetch.subjects.len() == 1 && lines.iter().any(|line| self.needs.is_oversized(line.id));
+            fetch.subjects.len() == 1 && digest_entries.iter().any(|entry| self.needs.is_oversized(entry.id));
         let mut window = None;
         if fetch.subjects.contains(&Subject::Everything) {
             window = digest::build_window(self.cluster, NodeId(0), MAX_FETCH_REQUEST_BYTES);
             // Claiming every version makes the peer leave these owners out.
             let oversized = self.needs.oversized_entries();
-            lines.extend(oversized.map(|entry| DigestEntry { max: Version(u64::MAX), ..entry }));
+            digest_entries.extend(oversized.map(|entry| DigestEntry { max: Version(u64::MAX), ..entry }));
         }
         let is_whole_state = window.as_ref().is_some_and(|window| window.last == NodeId(u64::MAX));
         let sync_peer = self.join_progress.sync_peer(peer).filter(|_| is_whole_state);
         let stream = self.streams.open(fetch.clone(), sync_peer, is_refetch, now.moment);
-        self.outbox.transmits.push_back(NetworkAction::Open { stream, to: address });
+        self.outbox.transmits.push_back(Transmit::Open { stream, to: address });
         let is_wanted = |cursor: &&ChunkCursor| {
             window.is_some() || fetch.subjects.contains(&Subject::Owner(cursor.owner))
         };
         let cursors = self.streams.shadows.cursors().filter(is_wanted).cloned().collect();
-        let request = self.transfer_request(fetch.id, cursors, is_refetch);
-        let mut envelope =
-            self.build_request(0, Body::Fetch(Fetch { digest_entries: lines, window }), request);
-        envelope.accepts_compression = self.allows_compression;
-        self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
+        let transfer = self.transfer_request(fetch.id, cursors, is_refetch);
+        let request =
+            Fetch { digest_entries, window, accepts_compression: self.config.compression, transfer };
+        let message = outbox::build_message(self.cluster, 0, Body::Fetch(request));
+        self.outbox.transmits.push_back(Transmit::Frame { stream, message });
     }
 
     pub(crate) fn close_fetch(&mut self, now: Time, fetch: FetchId) {
@@ -103,14 +101,9 @@ impl TransferHandler<'_> {
         TransferRequest { fetch, chunks }
     }
 
-    fn build_request(&self, exchange_id: u32, body: Body, request: TransferRequest) -> Envelope {
-        let transfer = self.accepts_chunks.then(|| Box::new(TransferSection::Request(request)));
-        Envelope { transfer, ..outbox::build_message(self.cluster, exchange_id, body).into() }
-    }
-
     /// Closes `stream`. If this node opened it, returns its state, so that the caller can end its fetch.
     pub(crate) fn close_stream(&mut self, stream: StreamId) -> Option<OutboundStream> {
-        self.outbox.transmits.push_back(NetworkAction::Close { stream });
+        self.outbox.transmits.push_back(Transmit::Close { stream });
         self.streams.inbound.remove(&stream);
         self.streams.outbound.remove(&stream)
     }
@@ -147,8 +140,7 @@ impl TransferHandler<'_> {
 
     pub(crate) fn request_pieces(&mut self, request: PieceRequest) {
         let body = Body::FetchPieces(request.message_body);
-        let envelope = self.build_request(request.exchange_id, body, request.transfer);
-        self.outbox.transmits.push_back(NetworkAction::Datagram { to: request.peer_address, envelope });
+        self.outbox.send_datagram(self.cluster, request.peer_address, request.exchange_id, body);
     }
 
     /// Returns whether `delta` brings a later incarnation of a node that is live or unreachable. That

@@ -16,10 +16,10 @@ use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::{Moment, Time};
-use crate::wire::envelope::{Envelope, NetworkAction};
-use crate::wire::message::{Body, DeltaBatch, Fetch, FetchPieces};
+use crate::wire::message::{Body, DeltaBatch, Fetch, FetchPieces, Message};
 use crate::wire::size::{self, MAX_FRAME_BYTES};
 use crate::wire::transfer_section::{Progress, TransferPart, TransferRequest, TransferSection};
+use crate::wire::transport::Transmit;
 use crate::wire::transport::{DatagramMetadata, RejectedMessageError, StreamId};
 
 /// The bytes of small versions that travel as one delta in pieces.
@@ -41,7 +41,6 @@ pub(crate) struct FetchServer<'a> {
     pub now: Moment,
     pub config: &'a Config,
     pub cluster: &'a Cluster,
-    pub allows_compression: bool,
     pub streams: &'a mut Streams,
     pub paths: &'a mut Paths,
     pub flow_control: &'a mut FlowControl,
@@ -53,7 +52,7 @@ pub(crate) struct FetchServer<'a> {
 impl FetchServer<'_> {
     /// Starts serving a FETCH request. Stream data may have been in transit for a long time, so the request
     /// is no evidence that its sender is running.
-    pub(crate) fn receive_fetch(&mut self, now: Time, stream: StreamId, fetch: &Fetch, envelope: &Envelope) {
+    pub(crate) fn receive_fetch(&mut self, now: Time, stream: StreamId, peer: NodeId, fetch: Fetch) {
         let peer_lacks = digest::find_outdated_peer_entries(
             self.cluster,
             &fetch.digest_entries,
@@ -62,10 +61,10 @@ impl FetchServer<'_> {
         );
         if let Some(inbound) = self.streams.inbound.get_mut(&stream) {
             inbound.response = Some(PendingResponse {
-                peer: envelope.message.sender.id,
+                peer,
                 peer_lacks: peer_lacks.into(),
-                request: envelope.transfer.as_deref().and_then(TransferSection::as_request).cloned(),
-                is_compressed: envelope.accepts_compression && self.allows_compression,
+                request: fetch.transfer,
+                is_compressed: fetch.accepts_compression && self.config.compression,
                 wait: None,
             });
         }
@@ -77,14 +76,14 @@ impl FetchServer<'_> {
     pub(crate) fn serve_next_frame(&mut self, now: Time, stream: StreamId) {
         let Some(mut inbound) = self.streams.inbound.remove(&stream) else { return };
         if let Some(response) = &mut inbound.response {
-            let envelope = self.build_frame(now, response);
-            let frame_bytes = envelope.transferred_deltas().iter().map(size::delta_len).sum();
-            self.outbox.transmits.push_back(NetworkAction::Frame { stream, envelope });
+            let message = self.build_frame(now, response);
+            let frame_bytes = message.body.transferred_deltas().iter().map(size::delta_len).sum();
+            self.outbox.transmits.push_back(Transmit::Frame { stream, message });
             if frame_bytes == 0 {
                 if let Some(started_at) = inbound.first_response_at.filter(|_| response.wait.is_none()) {
                     self.flow_control.on_stream_served(now.moment.since(started_at));
                 }
-                self.outbox.transmits.push_back(NetworkAction::Close { stream });
+                self.outbox.transmits.push_back(Transmit::Close { stream });
                 return;
             }
             inbound.on_response_sent(frame_bytes, now.moment);
@@ -93,14 +92,14 @@ impl FetchServer<'_> {
     }
 
     /// Builds a frame with either some deltas or one chunk.
-    fn build_frame(&mut self, now: Time, response: &mut PendingResponse) -> Envelope {
+    fn build_frame(&mut self, now: Time, response: &mut PendingResponse) -> Message {
         let mut deltas = Vec::new();
         let mut section = None;
         let mut remaining_bytes = MAX_FRAME_BYTES;
         while section.is_none()
             && let Some(&peer_entry) = response.peer_lacks.front()
         {
-            let request = response.request.as_ref();
+            let request = &response.request;
             if !deltas.is_empty() && self.indivisible_len(&peer_entry, request) > remaining_bytes {
                 break;
             }
@@ -120,15 +119,14 @@ impl FetchServer<'_> {
         if deltas.is_empty() && section.is_none() {
             section.clone_from(&response.wait);
         }
-        let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
-        let envelope = Envelope::from(outbox::build_message(self.cluster, 0, body));
-        Envelope { is_compressed: response.is_compressed, transfer: section.map(Box::new), ..envelope }
+        let body = section
+            .map_or_else(|| Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }), Body::Transfer);
+        Message { is_compressed: response.is_compressed, ..outbox::build_message(self.cluster, 0, body) }
     }
 
-    /// Returns an upper bound on the size of the next delta that the peer can apply. For a peer that accepts
-    /// chunks, counting may stop beyond one frame.
-    fn indivisible_len(&self, peer_entry: &DigestEntry, request: Option<&TransferRequest>) -> usize {
-        let Some(request) = request else { return self.cluster.next_delta_len(peer_entry) };
+    /// Returns an upper bound on the size of the next delta that the peer can apply. Counting may stop beyond
+    /// one frame.
+    fn indivisible_len(&self, peer_entry: &DigestEntry, request: &TransferRequest) -> usize {
         let entry_bytes = if request.chunks.wants_whole_deltas {
             self.cluster.estimate_missing_bytes(peer_entry, MAX_FRAME_BYTES)
         } else {
@@ -142,30 +140,29 @@ impl FetchServer<'_> {
         &mut self,
         now: Time,
         peer_entry: &DigestEntry,
-        request: Option<&TransferRequest>,
+        request: &TransferRequest,
         max_bytes: usize,
     ) -> Option<TransferPart> {
         let min_bytes = self.indivisible_len(peer_entry, request);
-        let Some(request) = request.filter(|_| min_bytes > MAX_FRAME_BYTES) else {
+        if min_bytes <= MAX_FRAME_BYTES {
             let delta = self.cluster.next_delta(peer_entry, now.moment, max_bytes.max(min_bytes));
             return delta.map(TransferPart::Delta);
-        };
+        }
         self.streams
             .pinned_replicas
             .next_chunk(self.cluster, peer_entry, &request.chunks, now.moment, MAX_FRAME_BYTES)
             .map(TransferPart::Chunk)
     }
 
-    /// Returns the section that tells `peer` to wait, unless it may have what follows `peer_entry` now. A peer
-    /// without a `request` runs an earlier release, and cannot be told.
+    /// Returns the section that tells `peer` to wait, unless it may have what follows `peer_entry` now.
     fn admit_upload(
         &mut self,
         now: Time,
         peer: NodeId,
         peer_entry: &DigestEntry,
-        request: Option<&TransferRequest>,
+        request: &TransferRequest,
     ) -> Option<TransferSection> {
-        let fetch = request?.fetch;
+        let fetch = request.fetch;
         let replica = self.cluster.endpoint(peer_entry.id)?.replica();
         // Publications could expire during the wait.
         if peer_entry.generation == replica.generation()
@@ -204,14 +201,13 @@ impl FetchServer<'_> {
         &mut self,
         received: &DatagramMetadata,
         fetch: &FetchPieces,
-        request: Option<&TransferRequest>,
     ) -> Result<(), RejectedMessageError> {
         let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
         if !self.address_validator.is_validated(from, now.moment) {
             return Err(RejectedMessageError::Unproved);
         }
         if fetch.offset == 0
-            && let Some(wait) = self.admit_upload(now, sender.id, &fetch.digest_entry, request)
+            && let Some(wait) = self.admit_upload(now, sender.id, &fetch.digest_entry, &fetch.transfer)
         {
             self.outbox.send_transfer_section(self.cluster, from, wait);
             return Ok(());
@@ -229,9 +225,8 @@ impl FetchServer<'_> {
             - size::MESSAGE_OVERHEAD
             - size::PIECE_OVERHEAD;
         let mut cache = std::mem::take(&mut self.streams.encoded_deltas);
-        let chunks = request.map(|request| &request.chunks);
-        let pieces = cache.requested_pieces(fetch, chunks, max_piece_bytes, now.moment, || {
-            self.next_piecewise_part(now, &fetch.digest_entry, request)
+        let pieces = cache.requested_pieces(fetch, max_piece_bytes, now.moment, || {
+            self.next_piecewise_part(now, &fetch.digest_entry, &fetch.transfer)
         });
         self.streams.encoded_deltas = cache;
         for piece in pieces {
@@ -244,7 +239,7 @@ impl FetchServer<'_> {
         &mut self,
         now: Time,
         peer_entry: &DigestEntry,
-        request: Option<&TransferRequest>,
+        request: &TransferRequest,
     ) -> Option<TransferPart> {
         let mut part = self.next_part(now, peer_entry, request, PIECEWISE_BATCH_BYTES)?;
         let delta = part.delta_mut();
@@ -263,17 +258,21 @@ impl FetchServer<'_> {
         Some(part)
     }
 
-    /// Lists owners as large instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
+    /// Lists owners as oversized instead of sending the beginning of a long backlog of keys. Unlike fetches, pulls
     /// and exchanges do not adapt to a slow uplink.
-    pub(crate) fn refer_backlogs_to_fetches(&self, deltas: &mut Vec<Delta>, large: &mut Vec<DigestEntry>) {
+    pub(crate) fn refer_backlogs_to_fetches(
+        &self,
+        deltas: &mut Vec<Delta>,
+        oversized: &mut Vec<DigestEntry>,
+    ) {
         let has_backlog = |delta: &mut Delta| {
             delta.through < delta.max
                 && !delta.entries.iter().any(|(key, _)| key.is_topic_or_query_key())
-                && large.iter().all(|entry| entry.id != delta.owner)
+                && oversized.iter().all(|entry| entry.id != delta.owner)
                 && self.cluster.estimate_missing_bytes(&delta.digest_entry(), MAX_PULLED_BYTES)
                     > MAX_PULLED_BYTES
         };
         let backlogs: Vec<_> = deltas.extract_if(.., has_backlog).collect();
-        large.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
+        oversized.extend(backlogs.iter().map(|delta| self.cluster.digest_entry(delta.owner)));
     }
 }

@@ -104,8 +104,7 @@ pub(crate) struct PendingResponse {
     pub peer: NodeId,
     /// The peer's digest entries for the owners that still have to be sent.
     pub peer_lacks: VecDeque<DigestEntry>,
-    /// `None` if the peer accepts no chunks.
-    pub request: Option<TransferRequest>,
+    pub request: TransferRequest,
     /// Whether both nodes allow the frames to be compressed.
     pub is_compressed: bool,
     /// The section for the last frame, if an owner was left out because the peer has to wait for it.
@@ -115,10 +114,9 @@ pub(crate) struct PendingResponse {
 impl PendingResponse {
     /// Records that `part` is being sent after `peer_entry`, and queues what the peer will still lack.
     pub(crate) fn advance(&mut self, cluster: &Cluster, peer_entry: DigestEntry, part: &TransferPart) {
-        if let Some(request) = &mut self.request {
-            request.chunks.cursors.retain(|cursor| cursor.owner != peer_entry.id);
-            request.chunks.cursors.extend(part.end());
-        }
+        let cursors = &mut self.request.chunks.cursors;
+        cursors.retain(|cursor| cursor.owner != peer_entry.id);
+        cursors.extend(part.end());
         let delta = part.delta();
         if part.end().is_some() {
             self.peer_lacks.push_front(peer_entry);
@@ -140,7 +138,7 @@ struct StreamFailures {
 }
 
 /// The number of bytes of an incomplete message that count as progress.
-pub(crate) const MIN_PROGRESS_BYTES: usize = 4 << 10;
+const MIN_PROGRESS_BYTES: usize = 4 << 10;
 /// The time without progress after which a stream counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which an outbound stream is closed at the next message boundary. The rest is fetched on a

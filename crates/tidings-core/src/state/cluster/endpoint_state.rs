@@ -146,7 +146,7 @@ impl MemberListPosition {
 ///
 /// A record rarely changes, and is the same for most observers. It is therefore kept in an
 /// [`Arc`](std::sync::Arc) and copied on write, so that many simulated nodes in one process can share it. See
-/// [`Interner`](crate::Interner).
+/// [`Interner`](crate::internal::Interner).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeRecord {
     /// The node's keys. This is the first field, so that the derived comparison finds a difference in

@@ -63,12 +63,6 @@ impl Cluster {
         self.next_version_len(peer_entry, max_bytes) > max_bytes
     }
 
-    /// Returns an upper bound on the size in bytes of a delta that carries only the next version that the
-    /// peer lacks.
-    pub(crate) fn next_delta_len(&self, peer_entry: &DigestEntry) -> usize {
-        self.next_version_len(peer_entry, usize::MAX) + size::MAX_DELTA_HEADER_LEN
-    }
-
     pub(crate) fn next_version_len(&self, peer_entry: &DigestEntry, stop_after_bytes: usize) -> usize {
         self.delta_source(peer_entry)
             .map_or(0, |source| source.next_version_len(peer_entry.replica_revision(), stop_after_bytes))
@@ -170,18 +164,19 @@ mod tests {
         let bob = node_id("bob");
         let lagging_entry = digest_entry(bob, 2, 2);
         let fits_datagram = |value_len: &usize| {
-            cluster_with_one_peer(*value_len).next_delta_len(&lagging_entry)
+            cluster_with_one_peer(*value_len).next_version_len(&lagging_entry, usize::MAX)
+                + size::MAX_DELTA_HEADER_LEN
                 <= max_bytes + size::MAX_DELTA_HEADER_LEN
         };
         let max_value_len = (1..DATAGRAM_SIZE).take_while(fits_datagram).last().unwrap();
         let at_limit = cluster_with_one_peer(max_value_len);
         let over_limit = cluster_with_one_peer(max_value_len + 1);
-        assert_eq!(at_limit.next_delta_len(&lagging_entry), max_bytes + size::MAX_DELTA_HEADER_LEN);
+        assert_eq!(at_limit.next_version_len(&lagging_entry, usize::MAX), max_bytes);
         assert!(!at_limit.needs_stream(&lagging_entry, DATAGRAM_SIZE));
         assert!(over_limit.needs_stream(&lagging_entry, DATAGRAM_SIZE));
         for peer_entry in [digest_entry(bob, 2, 3), DigestEntry::unknown(node_id("stranger"))] {
             assert!(!over_limit.needs_stream(&peer_entry, DATAGRAM_SIZE));
-            assert_eq!(over_limit.next_delta_len(&peer_entry), size::MAX_DELTA_HEADER_LEN);
+            assert_eq!(over_limit.next_version_len(&peer_entry, usize::MAX), 0);
         }
     }
 

@@ -102,7 +102,8 @@ mod tests {
 
     fn delta_after(cluster: &Cluster, version: u64) -> Delta {
         let peer_entry = peer_entry(version);
-        cluster.next_delta(&peer_entry, at_second(0), cluster.next_delta_len(&peer_entry)).unwrap()
+        let max_bytes = cluster.next_version_len(&peer_entry, usize::MAX) + size::MAX_DELTA_HEADER_LEN;
+        cluster.next_delta(&peer_entry, at_second(0), max_bytes).unwrap()
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub(super) fn death_certificate_delta(
         name.id(),
         DeathCertificate {
             name,
-            heartbeat: heartbeat,
+            heartbeat,
             entered: at_second(-age_seconds),
             until: at_second(remaining_seconds),
         },

@@ -14,7 +14,6 @@ impl Replica {
     ///
     /// The chunk continues the furthest of the peer's cursors that this replica can continue. It has at least one
     /// further key, and as many as fit into `max_bytes`.
-    #[doc(hidden)]
     #[must_use]
     pub fn build_chunk(
         &self,

@@ -5,10 +5,8 @@ use std::time::Duration;
 use expect_test::expect_file;
 
 use super::*;
-use crate::{
-    Body, DeltaBatch, Envelope, Generation, Heartbeat, HeartbeatState, Message, MessageCodec, Moment,
-    NodeName, Sender,
-};
+use crate::internal::{Body, DeltaBatch, HeartbeatState, MessageParts, Sender};
+use crate::{Generation, Heartbeat, Message, MessageCodec, Moment, NodeName};
 
 fn revision(name: &str) -> DigestEntry {
     DigestEntry {
@@ -18,15 +16,15 @@ fn revision(name: &str) -> DigestEntry {
     }
 }
 
-fn envelope(body: NoticeBody) -> Envelope {
+fn message(body: NoticeBody) -> Message {
     let DigestEntry { id, generation, .. } = revision("carl");
     let sender =
         Sender { id, heartbeat: HeartbeatState { generation, heartbeat: Heartbeat(1_000) }, max: Version(9) };
-    let message = Message { sender, exchange: 0x0a0b_0c0d, body: Body::Ack2(DeltaBatch::default()) };
-    Envelope {
-        health_notice: Some(HealthNotice { echo: 0x0102_0304, body: Box::new(body) }),
-        ..message.into()
-    }
+    Message::new(
+        sender,
+        0x0a0b_0c0d,
+        Body::HealthNotice(HealthNotice { echo: 0x0102_0304, body: Box::new(body) }),
+    )
 }
 
 fn cursor(key: &str, offset: usize) -> Cursor {
@@ -68,13 +66,14 @@ fn notices_encode_to_and_decode_from_the_golden_bytes() {
         ("receipt_request", NoticeBody::ReceiptRequest),
         ("receipt", NoticeBody::Receipt(revision("me"))),
     ] {
-        let envelope = envelope(body);
-        let bytes = codec.encode_envelope(&envelope);
-        let (message, section) = bytes.split_at(codec.encode(&envelope.message).len());
+        let message = message(body);
+        let bytes = codec.encode(&message);
+        let empty_ack2 = Message { body: Body::Ack2(DeltaBatch::default()), ..message.clone() };
+        let (start, section) = bytes.split_at(codec.encode(&empty_ack2).len());
         let dump =
-            format!("# health_{name}\n{} # an empty ACK2\n{} # health notice\n", hex(message), hex(section));
+            format!("# health_{name}\n{} # an empty ACK2\n{} # health notice\n", hex(start), hex(section));
         expect_file![format!("../../../tests/golden/health_{name}.hex")].assert_eq(&dump);
-        assert_eq!(codec.decode_envelope(&bytes, 0), Ok(envelope));
+        assert_eq!(codec.decode(&bytes, 0), Ok(message));
     }
 }
 
@@ -94,23 +93,23 @@ fn notices_out_of_bounds_are_malformed() {
         NoticeBody::Page(Page { gc: Version(301), ..page() }),
         NoticeBody::Page(Page { is_value_cut: true, ..page() }),
     ] {
-        let decoded = codec.decode_envelope(&codec.encode_envelope(&envelope(body)), 0);
+        let decoded = codec.decode(&codec.encode(&message(body)), 0);
         assert!(matches!(decoded, Err(WireError::Malformed(_))), "{decoded:?}");
     }
 }
 
-/// Earlier releases skip trailing sections with tags above 35, but refuse anything else that they do not know.
+/// A node skips trailing sections that it does not know, but refuses anything else.
 #[test]
 fn owner_address_and_changes_ahead_are_trailing_sections() {
     let codec = MessageCodec::new("golden");
     let owner_address = Some(([10, 0, 0, 7], 0x0102).into());
-    let page = envelope(NoticeBody::Page(Page { owner_address, ..page() }));
-    let body = Body::Ack(crate::protocol::digest::empty_ack(crate::Summary::default()));
-    let message = Message { body, ..page.message.clone() };
-    let ack = Envelope { health_notice: HealthNotice::ahead(vec![revision("ann")]), ..message.into() };
-    for (envelope, section_start) in [(page, &[37, 7, 4, 10, 0, 0, 7, 1, 2][..]), (ack, &[38, 17, 1])] {
-        let bytes = codec.encode_envelope(&envelope);
+    let page = message(NoticeBody::Page(Page { owner_address, ..page() }));
+    let mut ack = crate::protocol::digest::empty_ack(crate::internal::Summary::default());
+    ack.health_notice = HealthNotice::ahead(vec![revision("ann")]);
+    let ack = Message { body: Body::Ack(ack), ..page.clone() };
+    for (message, section_start) in [(page, &[37, 7, 4, 10, 0, 0, 7, 1, 2][..]), (ack, &[38, 17, 1])] {
+        let bytes = codec.encode(&message);
         assert!(bytes.windows(section_start.len()).any(|window| window == section_start), "{bytes:?}");
-        assert_eq!(codec.decode_envelope(&bytes, 0), Ok(envelope));
+        assert_eq!(codec.decode(&bytes, 0), Ok(message));
     }
 }

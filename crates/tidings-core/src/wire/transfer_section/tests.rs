@@ -3,10 +3,11 @@
 use expect_test::expect_file;
 
 use super::*;
-use crate::{
-    Body, DeltaBatch, DigestEntry, Entry, Envelope, Fetch, FetchPieces, Generation, Heartbeat,
-    HeartbeatState, Introduction, Message, MessageCodec, Moment, NodeName, Replica, Sender, Value,
+use crate::internal::{
+    Body, DigestEntry, Fetch, FetchPieces, HeartbeatState, Introduction, MessageParts, Replica, Sender,
 };
+use crate::wire::size;
+use crate::{Entry, Generation, Heartbeat, Message, MessageCodec, Moment, NodeName, Value};
 
 const GENERATION: Generation = Generation(1_799_999_000_000);
 const FETCH: FetchId = FetchId(1);
@@ -29,31 +30,43 @@ fn chunks(value: &str) -> [DeltaChunk; 2] {
     })
 }
 
-fn envelope(body: Body, section: TransferSection) -> Envelope {
-    let head = HeartbeatState { generation: GENERATION, heartbeat: Heartbeat(1_000) };
-    let sender = Sender { id: NodeName::new("carl").unwrap().id(), heartbeat: head, max: Version(9) };
-    Envelope { transfer: Some(Box::new(section)), ..Message { sender, exchange: 0, body }.into() }
+fn message(body: Body) -> Message {
+    let heartbeat = HeartbeatState { generation: GENERATION, heartbeat: Heartbeat(1_000) };
+    let sender = Sender { id: NodeName::new("carl").unwrap().id(), heartbeat, max: Version(9) };
+    Message::new(sender, 0, body)
 }
 
-fn response(section: TransferSection) -> Envelope {
-    envelope(Body::Ack2(DeltaBatch::default()), section)
+fn response(section: TransferSection) -> Message {
+    message(Body::Transfer(section))
 }
 
-fn chunk_frame(chunk: DeltaChunk) -> Envelope {
+fn chunk_frame(chunk: DeltaChunk) -> Message {
     response(TransferSection::Chunk(Box::new(chunk)))
 }
 
 /// Returns a FETCH and a FETCH_PIECES, each with `cursor_count` cursors.
-fn requests(cursor_count: usize) -> [Envelope; 2] {
-    let line = DigestEntry::unknown(NodeName::new("me").unwrap().id());
-    let cursor = ChunkCursor { owner: line.id, ..chunks("v")[0].end().unwrap() };
+fn requests(cursor_count: usize) -> [Message; 2] {
+    let digest_entry = DigestEntry::unknown(NodeName::new("me").unwrap().id());
+    let cursor = ChunkCursor { owner: digest_entry.id, ..chunks("v")[0].end().unwrap() };
     let chunks = ChunkRequest { wants_whole_deltas: true, cursors: vec![cursor; cursor_count] };
-    let section = TransferSection::Request(TransferRequest { fetch: FETCH, chunks });
-    [
-        Body::Fetch(Fetch { digest_entries: vec![line], window: None }),
-        Body::FetchPieces(FetchPieces { digest_entry: line, offset: 0, count: 2 }),
-    ]
-    .map(|body| envelope(body, section.clone()))
+    let transfer = TransferRequest { fetch: FETCH, chunks };
+    let fetch = Fetch {
+        digest_entries: vec![digest_entry],
+        window: None,
+        accepts_compression: false,
+        transfer: transfer.clone(),
+    };
+    [Body::Fetch(fetch), Body::FetchPieces(FetchPieces { digest_entry, offset: 0, count: 2, transfer })]
+        .map(message)
+}
+
+/// Returns the offset of the transfer section in an encoded message.
+fn section_offset(bytes: &[u8]) -> usize {
+    let mut sections = Reader::new(&bytes[size::FRAME_HEADER_LEN..]);
+    while sections.read_u8().unwrap() != TAG_TRANSFER {
+        sections.read_length_prefixed().unwrap();
+    }
+    bytes.len() - sections.len() - 1
 }
 
 #[test]
@@ -67,7 +80,7 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
     after_collection.unchanged_keys.insert(Key::new("a").unwrap());
     let [fetch, fetch_pieces] = requests(1);
     let progress = Progress { fetch: FETCH, bytes: 70_000, is_complete: false };
-    for (name, envelope) in [
+    for (name, message) in [
         ("fetch", fetch),
         ("fetch_pieces", fetch_pieces),
         ("first_chunk", first_chunk),
@@ -77,12 +90,11 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
         ("wait", response(TransferSection::Wait { fetch: FETCH, delay: Duration::from_secs(2) })),
         ("congested", response(TransferSection::Congested)),
     ] {
-        let bytes = codec.encode_envelope(&envelope);
-        let (message, section) = bytes.split_at(codec.encode(&envelope.message).len());
-        let dump =
-            format!("# transfer_{name}\n{} # the message\n{} # transfer\n", hex(message), hex(section));
+        let bytes = codec.encode(&message);
+        let (start, section) = bytes.split_at(section_offset(&bytes));
+        let dump = format!("# transfer_{name}\n{} # the message\n{} # transfer\n", hex(start), hex(section));
         expect_file![format!("../../../tests/golden/transfer_{name}.hex")].assert_eq(&dump);
-        assert_eq!(codec.decode_envelope(&bytes, 0), Ok(envelope));
+        assert_eq!(codec.decode(&bytes, 0), Ok(message));
     }
 }
 
@@ -90,10 +102,10 @@ fn sections_encode_to_and_decode_from_the_golden_bytes() {
 fn chunks_are_compressed() {
     let codec = MessageCodec::new("golden");
     let [chunk, _] = chunks(&"v".repeat(5_000));
-    let envelope = Envelope { is_compressed: true, ..chunk_frame(chunk) };
-    let bytes = codec.encode_envelope(&envelope);
+    let message = Message { is_compressed: true, ..chunk_frame(chunk) };
+    let bytes = codec.encode(&message);
     assert!(bytes.len() < 500, "{}", bytes.len());
-    assert_eq!(codec.decode_envelope(&bytes, 6_000), Ok(envelope));
+    assert_eq!(codec.decode(&bytes, 6_000), Ok(message));
 }
 
 #[test]
@@ -108,8 +120,8 @@ fn sections_out_of_bounds_are_malformed() {
         DeltaChunk { after: after(4, "a"), ..last },
         DeltaChunk { after: after(3, "b"), ..first },
     ];
-    for envelope in chunks.map(chunk_frame).into_iter().chain(requests(MAX_CURSORS + 1)) {
-        let decoded = codec.decode_envelope(&codec.encode_envelope(&envelope), 0);
+    for message in chunks.map(chunk_frame).into_iter().chain(requests(MAX_CURSORS + 1)) {
+        let decoded = codec.decode(&codec.encode(&message), 0);
         assert!(matches!(decoded, Err(WireError::Malformed(_))), "{decoded:?}");
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Config, DigestEntry, EventKind, HeartbeatState, MemberState, Message, MessageCodec, Rumor, Sender,
-    Version,
+use tidings_core::internal::{
+    Body, DigestEntry, HeartbeatState, MessageParts, Rumor, Sender, SimulatorHooks,
 };
+use tidings_core::{Config, EventKind, MemberState, Message, MessageCodec, Version};
 use tidings_encryption::{Key, Keyring};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
@@ -233,14 +233,10 @@ fn inject_crash_report(sim: &mut Simulation, reporter: NodeIndex, recipient: Nod
     let generation = sim.core(accused).generation();
     let crashed = Some(DigestEntry { id: sim.id(accused), generation, max: Version(0) });
     let core = sim.core(reporter);
-    let head = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
-    let sender = Sender { id: sim.id(reporter), heartbeat: head, max: core.own_version() };
-    let report = Message { sender, exchange: 0, body: Body::Rumor(Rumor { crashed, ..Rumor::default() }) };
-    sim.inject(
-        recipient,
-        sim.address(reporter),
-        &MessageCodec::new(&config().cluster).encode_envelope(&report.into()),
-    );
+    let heartbeat = HeartbeatState { generation: core.generation(), heartbeat: core.heartbeat() };
+    let sender = Sender { id: sim.id(reporter), heartbeat, max: core.own_version() };
+    let report = Message::new(sender, 0, Body::Rumor(Rumor { crashed, ..Rumor::default() }));
+    sim.inject(recipient, sim.address(reporter), &MessageCodec::new(&config().cluster).encode(&report));
 }
 
 #[test]

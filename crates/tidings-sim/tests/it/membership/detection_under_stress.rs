@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{EventKind, Gossiper, MemberState};
 use tidings_sim::{Links, NodeIndex, PausedDelivery, Simulation, ballast};
 

@@ -3,9 +3,12 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, DeltaBatch, DigestEntry, HeartbeatState, MessageParts, NameHolder, PlantedFault, ProcessId, Sender,
+    Summary, Syn, plant,
+};
 use tidings_core::{
-    Body, Config, DeltaBatch, DigestEntry, EventKind, Generation, Heartbeat, HeartbeatState, MemberState,
-    Message, MessageCodec, NameHolder, NodeId, PlantedFault, ProcessId, Sender, Summary, Syn, Version, plant,
+    Config, EventKind, Generation, Heartbeat, MemberState, Message, MessageCodec, NodeId, Version,
 };
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation};
 
@@ -366,7 +369,7 @@ fn forged_name_conflicts_do_not_stop_a_node() {
                        body: Body,
                        from: std::net::SocketAddr| {
         let sender = Sender { id, heartbeat: heartbeat_state, max: Version(0) };
-        sim.inject(nodes[2], from, &codec.encode_envelope(&Message { sender, exchange, body }.into()));
+        sim.inject(nodes[2], from, &codec.encode(&Message::new(sender, exchange, body)));
     };
     for turn in 0..100 {
         send_forged(&mut sim, heartbeat_state, turn, Body::Ack2(DeltaBatch::default()), unknown_address);
@@ -404,11 +407,11 @@ fn repeated_impersonation_does_not_block_refutation() {
     let id = sim.name(nodes[2]).id();
     let old_generation = sim.core(nodes[2]).generation();
     let heartbeat_state = HeartbeatState { generation: old_generation, heartbeat: Heartbeat(1) };
-    let impersonation = Message {
-        sender: Sender { id, heartbeat: heartbeat_state, max: Version(0) },
-        exchange: 3,
-        body: Body::Ack2(DeltaBatch::default()),
-    };
+    let impersonation = Message::new(
+        Sender { id, heartbeat: heartbeat_state, max: Version(0) },
+        3,
+        Body::Ack2(DeltaBatch::default()),
+    );
     let claimed_generation = Generation(old_generation.0 + 3_600_000);
     let digest_entry = DigestEntry { id, generation: claimed_generation, max: Version(9) };
     let heartbeats = Vec::new();
@@ -416,7 +419,7 @@ fn repeated_impersonation_does_not_block_refutation() {
     let syn = Syn {
         is_pull: false,
         summary: Summary(1),
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
         digest_entries: vec![digest_entry],
         fingerprints: None,
@@ -427,19 +430,15 @@ fn repeated_impersonation_does_not_block_refutation() {
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
-    let claim = Message {
-        sender: Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) },
-        exchange: 3,
-        body: Body::Syn(syn),
-    };
+    let claim = Message::new(
+        Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) },
+        3,
+        Body::Syn(syn),
+    );
     for turn in 0..50 {
-        sim.inject(
-            nodes[2],
-            NodeIndex(50 + turn % 3).address(),
-            &codec.encode_envelope(&impersonation.clone().into()),
-        );
+        sim.inject(nodes[2], NodeIndex(50 + turn % 3).address(), &codec.encode(&impersonation));
         if turn == 5 {
-            sim.inject(nodes[2], NodeIndex(60).address(), &codec.encode_envelope(&claim.clone().into()));
+            sim.inject(nodes[2], NodeIndex(60).address(), &codec.encode(&claim));
         }
         sim.run(SECOND / 10);
     }

@@ -5,9 +5,13 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, DeathCertificate, Delta, DeltaBatch, HeartbeatState, MessageParts, PlantedFault, Sender,
+    SimulatorHooks, plant,
+};
 use tidings_core::{
-    Body, Config, DeathCertificate, Delta, DeltaBatch, EventKind, Heartbeat, HeartbeatState, MemberState,
-    Message, MessageCodec, Moment, NodeId, NodeName, PlantedFault, RemoveError, Sender, Version, plant,
+    Config, EventKind, Heartbeat, MemberState, Message, MessageCodec, Moment, NodeId, NodeName, RemoveError,
+    Version,
 };
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, PerMille, Simulation, StreamFault, ballast};
 
@@ -518,13 +522,8 @@ fn inject_forged_deltas(sim: &mut Simulation, receiver: NodeIndex, deltas: Vec<D
     let heartbeat_state =
         HeartbeatState { generation: sim.core(receiver).generation(), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
-    let message =
-        Message { sender, exchange: 7, body: Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }) };
-    sim.inject(
-        receiver,
-        NodeIndex(200).address(),
-        &MessageCodec::new("test").encode_envelope(&message.into()),
-    );
+    let message = Message::new(sender, 7, Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() }));
+    sim.inject(receiver, NodeIndex(200).address(), &MessageCodec::new("test").encode(&message));
 }
 
 /// An unknown sender forges a death certificate for a running node. Peers that are in contact with that node

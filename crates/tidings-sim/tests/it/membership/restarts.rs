@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, EventKind, Generation, MemberState, Mode, NodeName, Rng};
 use tidings_sim::internal::Violation;
 use tidings_sim::{

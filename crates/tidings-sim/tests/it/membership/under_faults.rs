@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, EventKind, Gossiper, MemberState, Moment};
 use tidings_sim::{
     DiskAfterCrash, LinkFault, Links, NodeIndex, PausedDelivery, PerMille, Rule, RuleId, Simulation,

@@ -4,11 +4,11 @@
 //! This keeps a node from amplifying traffic towards a spoofed source address. The module also covers rate
 //! limits for each source, and corrupt datagrams.
 
-use tidings_core::wire::Writer;
-use tidings_core::{
-    Body, Config, DeltaBatch, DigestEntry, DigestWindow, EventKind, Generation, Heartbeat, HeartbeatState,
-    Message, MessageCodec, NodeId, Push, Sender, Summary, Syn, Version,
+use tidings_core::internal::{
+    Body, DeltaBatch, DigestEntry, DigestWindow, HeartbeatState, MessageParts, Push, Sender, Summary, Syn,
+    Writer,
 };
+use tidings_core::{Config, EventKind, Generation, Heartbeat, Message, MessageCodec, NodeId, Version};
 use tidings_sim::{Simulation, StreamFault};
 
 use crate::network::forged_messages::empty_syn;
@@ -22,7 +22,7 @@ fn encode_unknown_node_syn() -> Vec<u8> {
     let sender = Sender { id: NodeId(99), heartbeat: heartbeat_state, max: Version(0) };
     let window = Some(DigestWindow { first: NodeId(0), last: NodeId(u64::MAX), digest_entries: Vec::new() });
     let syn = Syn { window, ..empty_syn() };
-    MessageCodec::new("test").encode_envelope(&Message { sender, exchange: 7, body: Body::Syn(syn) }.into())
+    MessageCodec::new("test").encode(&Message::new(sender, 7, Body::Syn(syn)))
 }
 
 /// A spoofed source address that never responds receives at most three times the bytes of the requests that
@@ -107,15 +107,14 @@ fn reply_to_an_outdated_push_respects_the_amplification_limit() {
     let summary = Summary(1);
     let push = Push {
         summary,
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
+        digest_entries,
         window: None,
         deltas,
         oversized: large_entries,
     };
-    let bytes = MessageCodec::new("test")
-        .encode_envelope(&Message { sender, exchange: 0, body: Body::Push(push) }.into());
+    let bytes = MessageCodec::new("test").encode(&Message::new(sender, 0, Body::Push(push)));
     let counts_before = sim.counts();
     sim.inject(nodes[0], outsider.address(), &bytes);
     assert_eq!((sim.counts() - counts_before).pushes, 1, "the sender is notified of the later incarnation");
@@ -142,9 +141,9 @@ fn syns_impersonating_the_receiver_are_rate_limited() {
     let syn = Syn {
         is_pull: false,
         summary,
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
+        digest_entries,
         fingerprints: None,
         sketch: Vec::new(),
         window,
@@ -153,8 +152,7 @@ fn syns_impersonating_the_receiver_are_rate_limited() {
         unreachable: Vec::new(),
         rejected: Vec::new(),
     };
-    let bytes = MessageCodec::new("test")
-        .encode_envelope(&Message { sender, exchange: 7, body: Body::Syn(syn) }.into());
+    let bytes = MessageCodec::new("test").encode(&Message::new(sender, 7, Body::Syn(syn)));
     let refusals_before = sim.counts().refusals;
     for _ in 0..200 {
         sim.inject(nodes[0], outsider.address(), &bytes);
@@ -203,8 +201,7 @@ fn forged_advertisement_of_large_state_triggers_no_fetch() {
             max: Version(5),
         };
         let batch = DeltaBatch { oversized: (0..4).map(digest_entry).collect(), ..DeltaBatch::default() };
-        let bytes = MessageCodec::new("test")
-            .encode_envelope(&Message { sender, exchange: 7, body: Body::Ack2(batch) }.into());
+        let bytes = MessageCodec::new("test").encode(&Message::new(sender, 7, Body::Ack2(batch)));
         sim.inject(nodes[0], victim.address(), &bytes);
         bytes_sent += bytes.len() as u64;
         sim.run(SECOND);

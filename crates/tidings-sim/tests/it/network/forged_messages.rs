@@ -4,10 +4,13 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, Delta, DeltaBatch, DeltaSpan, DigestEntry, Evidence, HeartbeatEntry, HeartbeatState, Introduction,
+    MessageParts, Sender, Summary, Syn,
+};
 use tidings_core::{
-    Body, Config, Delta, DeltaBatch, DeltaSpan, DigestEntry, Entry, EventKind, Evidence, Generation,
-    Heartbeat, HeartbeatEntry, HeartbeatState, Introduction, Key, MemberState, Message, MessageCodec, NodeId,
-    Sender, Summary, Syn, Value, Version,
+    Config, Entry, EventKind, Generation, Heartbeat, Key, MemberState, Message, MessageCodec, NodeId, Value,
+    Version,
 };
 use tidings_sim::{NodeIndex, Simulation};
 
@@ -27,7 +30,7 @@ impl Forger<'_> {
     }
 
     fn send_as(&mut self, sender: Sender, body: Body) {
-        let bytes = MessageCodec::new("test").encode_envelope(&Message { sender, exchange: 7, body }.into());
+        let bytes = MessageCodec::new("test").encode(&Message::new(sender, 7, body));
         self.sim.inject(self.receiver, NodeIndex(200).address(), &bytes);
     }
 
@@ -40,7 +43,7 @@ impl Forger<'_> {
         let max_version = Version(version);
         let heartbeats = vec![HeartbeatEntry { id, generation, heartbeat, age: Duration::ZERO }];
         let digest_entries = vec![DigestEntry { id, generation, max: max_version }];
-        self.send(Body::Syn(Syn { heartbeats: heartbeats, digest_entries: digest_entries, ..empty_syn() }));
+        self.send(Body::Syn(Syn { heartbeats, digest_entries, ..empty_syn() }));
         self.send(Body::Ack2(single_delta_batch(self.forged_delta(
             subject,
             generation,
@@ -94,9 +97,9 @@ pub(crate) fn empty_syn() -> Syn {
     Syn {
         is_pull: false,
         summary: Summary(1),
-        heartbeats: heartbeats,
+        heartbeats,
         evidence,
-        digest_entries: digest_entries,
+        digest_entries,
         fingerprints: None,
         sketch,
         window: None,

@@ -20,9 +20,9 @@ fn nearly_idle_links_do_not_count_as_congested() {
         }
     }
     let codec = MessageCodec::new(&config().cluster);
-    let envelopes = sim.captured().iter().map(|datagram| codec.decode_envelope(&datagram.bytes, 0).unwrap());
+    let messages = sim.captured().iter().map(|datagram| codec.decode(&datagram.bytes, 0).unwrap());
     // The section that carries a notice is private to the core.
-    assert_eq!(envelopes.filter(|envelope| format!("{envelope:?}").contains("Congested")).count(), 0);
+    assert_eq!(messages.filter(|message| format!("{message:?}").contains("Congested")).count(), 0);
 }
 
 #[test]

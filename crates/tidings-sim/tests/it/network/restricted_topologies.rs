@@ -4,10 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_core::{
-    Body, Config, DeltaBatch, EventKind, Heartbeat, HeartbeatState, Message, MessageCodec, Mode, Moment,
-    RumorSpread, Sender, Version,
-};
+use tidings_core::internal::{Body, DeltaBatch, HeartbeatState, MessageParts, Sender, SimulatorHooks};
+use tidings_core::{Config, EventKind, Heartbeat, Message, MessageCodec, Mode, Moment, RumorSpread, Version};
 use tidings_sim::{NodeIndex, Simulation};
 
 use crate::sample::{Sample, sampled_test};
@@ -186,17 +184,13 @@ fn forged_sender_id_does_not_create_a_neighbour() {
     let id = sim.name(nodes[4]).id();
     let heartbeat_state =
         HeartbeatState { generation: sim.core(nodes[4]).generation(), heartbeat: Heartbeat(1) };
-    let message = Message {
-        sender: Sender { id, heartbeat: heartbeat_state, max: Version(0) },
-        exchange: 7,
-        body: Body::Ack2(DeltaBatch::default()),
-    };
+    let message = Message::new(
+        Sender { id, heartbeat: heartbeat_state, max: Version(0) },
+        7,
+        Body::Ack2(DeltaBatch::default()),
+    );
     for _ in 0..60 {
-        sim.inject(
-            nodes[0],
-            nodes[1].address(),
-            &MessageCodec::new("test").encode_envelope(&message.clone().into()),
-        );
+        sim.inject(nodes[0], nodes[1].address(), &MessageCodec::new("test").encode(&message));
         sim.run(SECOND);
     }
     assert_traffic_matches_links(&sim, &line_topology(5));

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{
     Config, EventKind, Key, Lifetime, Request, RequestError, RequestId, RequestOutcome, RequestPolicy,
     Revision, UnansweredReason, Value,

@@ -5,6 +5,7 @@ mod high_rates;
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, Delivery, EventKind, Gap, Moment};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation, SubscriberId, TrafficCounts};
 

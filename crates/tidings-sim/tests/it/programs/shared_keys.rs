@@ -1,5 +1,6 @@
 //! Shared keys: the rules SK1 to SK7, the limits, and the number of keepers in a large cluster.
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
 use tidings_sim::internal::generate_scenario;
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, EventKind, Lifetime, MemberState, Moment, NodeName};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, Simulation};
 

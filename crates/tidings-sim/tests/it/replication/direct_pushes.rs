@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, ExtendedConfig, Key, SharedWriteState};
+use tidings_core::{Config, EventKind, Key, SharedWriteState};
 use tidings_sim::scenario::Scenario;
 use tidings_sim::{Links, NodeIndex, PausedDelivery, PerMille, Simulation};
 
@@ -239,12 +239,9 @@ fn pushes_do_not_fill_the_queue_of_a_slow_link() {
 #[test]
 fn pushes_do_not_slow_down_a_writer_with_a_slow_uplink() {
     for count in [10, 24, 50] {
-        let [batched, pushed] = [0, ExtendedConfig::default().push_datagrams].map(|push_datagrams| {
-            let mut extended_config = ExtendedConfig::default();
-            extended_config.push_datagrams = push_datagrams;
+        let [batched, pushed] = [0, config().push_datagrams].map(|push_datagrams| {
             let mut sim = Simulation::new(offset_seed(7));
-            sim.set_extended_config(extended_config);
-            let nodes = sim.start_with_known_members(count, &config());
+            let nodes = sim.start_with_known_members(count, &Config { push_datagrams, ..config() });
             sim.run(3 * SECOND);
             let uplink = Links::FromAny([nodes[0]].into());
             sim.network.limit_bandwidth(uplink, NonZeroU32::new(1_000_000 / 8).unwrap());

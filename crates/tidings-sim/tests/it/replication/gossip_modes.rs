@@ -2,6 +2,7 @@
 //!
 //! Rumors are off in these tests, so updates spread by gossip rounds only.
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Config, MemberState, Mode, RumorSpread};
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 

@@ -5,10 +5,8 @@
 
 use std::sync::LazyLock;
 
-use tidings_core::{
-    ApplyOutcome, Delta, DeltaSpan, Entry, Generation, Heartbeat, Introduction, Key, Moment, NodeId,
-    NodeName, Replica, StateSize, Value, Version,
-};
+use tidings_core::internal::{ApplyOutcome, Delta, DeltaSpan, Introduction, Replica};
+use tidings_core::{Entry, Generation, Heartbeat, Key, Moment, NodeId, NodeName, StateSize, Value, Version};
 use tidings_sim::model::{Bounds, GcRaisePolicy, Invariant, SearchResult, explore};
 
 use crate::sample::{Sample, sampled_test};
@@ -322,7 +320,7 @@ fn sample_delta(generation: u64, after_version: Option<u64>, through: u64, gc_ve
 /// Proves that the model checker works: it finds each planted fault (a deliberate bug), and names the
 /// violated invariant.
 mod planted {
-    use tidings_core::{PlantedFault, plant};
+    use tidings_core::internal::{PlantedFault, plant};
 
     use super::{Bounds, Invariant, explore};
 

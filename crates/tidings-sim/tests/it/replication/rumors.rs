@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidings_core::internal::{
+    Body, Delta, DigestEntry, HeartbeatState, MessageParts, Rumor, Sender, SimulatorHooks,
+};
 use tidings_core::{
-    Body, Config, Delta, DigestEntry, EventKind, ExtendedConfig, Generation, Heartbeat, HeartbeatState, Key,
-    MemberState, Message, MessageCodec, Moment, NodeId, Rumor, RumorSpread, Sender, Version,
+    Config, EventKind, Generation, Heartbeat, Key, MemberState, Message, MessageCodec, Moment, NodeId,
+    RumorSpread, Version,
 };
 use tidings_sim::{NodeIndex, PerMille, Simulation, TrafficCounts};
 
@@ -31,11 +34,7 @@ fn lan_cluster_without_direct_pushes(
     count: usize,
     config: &Config,
 ) -> (Simulation, Vec<NodeIndex>) {
-    let mut extended_config = ExtendedConfig::default();
-    extended_config.push_datagrams = 0;
-    let mut sim = Simulation::new(seed);
-    sim.set_extended_config(extended_config);
-    start_on_lan(sim, seed, count, config)
+    start_on_lan(Simulation::new(seed), seed, count, &Config { push_datagrams: 0, ..config.clone() })
 }
 
 fn start_on_lan(
@@ -96,11 +95,8 @@ fn rumor_reaches_all_nodes_quickly_with_one_copy_each() {
 
 #[test]
 fn without_direct_pushes_only_the_first_write_is_sent_at_once() {
-    let config = Config { hold: 50 * MILLISECOND, interval: MINUTE, ..config() };
-    let mut extended_config = ExtendedConfig::default();
-    extended_config.push_datagrams = 0;
+    let config = Config { hold: 50 * MILLISECOND, interval: MINUTE, push_datagrams: 0, ..config() };
     let mut sim = Simulation::new(1);
-    sim.set_extended_config(extended_config);
     let nodes = sim.start_with_known_members(3, &config);
     sim.run(3 * SECOND);
     let spread_time = |sim: &mut Simulation, key: &str| {
@@ -317,7 +313,7 @@ fn unsolicited_update_requests_respect_the_amplification_limit() {
     let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(1) };
     let sender = Sender { id: NodeId(77), heartbeat: heartbeat_state, max: Version(0) };
     let ask = Body::RumorRequest(vec![DigestEntry::unknown(sim.name(nodes[0]).id())]);
-    let bytes = codec.encode_envelope(&Message { sender, exchange: 1_234, body: ask }.into());
+    let bytes = codec.encode(&Message::new(sender, 1_234, ask));
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     let traffic = sim.counts() - counts_before;
@@ -342,7 +338,7 @@ fn version_advertised_by_a_forged_rumor_is_requested_only_once() {
         }
     };
     let rumor = Rumor { digest_entries: vec![digest_entry], deltas: Vec::<Delta>::new(), ..Rumor::default() };
-    let bytes = codec.encode_envelope(&Message { sender, exchange: 5, body: Body::Rumor(rumor) }.into());
+    let bytes = codec.encode(&Message::new(sender, 5, Body::Rumor(rumor)));
     let counts_before = sim.counts();
     sim.inject(nodes[0], NodeIndex(9).address(), &bytes);
     sim.run(10 * SECOND);

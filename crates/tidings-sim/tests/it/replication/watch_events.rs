@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use tidings_core::internal::SimulatorHooks;
 use tidings_core::{Event, EventKind, MemberState, Version};
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
 

@@ -6,7 +6,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, EventKind, Generation, MemberState, PlantedFault, plant};
+use tidings_core::internal::{PlantedFault, SimulatorHooks, plant};
+use tidings_core::{Config, EventKind, Generation, MemberState};
 use tidings_sim::{
     DiskAfterCrash, LinkFault, Links, NodeIndex, PausedDelivery, Rule, RuleId, Simulation, StreamFault,
     ballast,

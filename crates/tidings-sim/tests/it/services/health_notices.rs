@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidings_core::{Config, ExtendedConfig, MemberState};
+use tidings_core::internal::SimulatorHooks;
+use tidings_core::{Config, MemberState};
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
 use crate::{MINUTE, SECOND, config, durable_config, start_cluster, value_text};
@@ -145,14 +146,10 @@ fn health_overtakes_topic_messages() {
 fn health_waits_in_order_without_notices() {
     for is_legacy in [false, true] {
         let mut sim = Simulation::new(1);
-        let mut extended_config = ExtendedConfig::default();
         if is_legacy {
             sim.set_legacy_nodes([OWNER, RELAY, OBSERVER]);
-        } else {
-            extended_config.health_notices = false;
         }
-        sim.set_extended_config(extended_config);
-        let mut sim = start(sim, &config(), OBSERVER, 256);
+        let mut sim = start(sim, &Config { health_notices: is_legacy, ..config() }, OBSERVER, 256);
         write_large_values(&mut sim);
         sim.delete(OWNER, WEB);
         let delay = sim.run_until(10 * MINUTE, |sim| lookup(sim).is_none()).expect("the backlog drains");

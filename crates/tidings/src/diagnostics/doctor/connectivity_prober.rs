@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::wire::padding_to;
+use tidings_core::internal::{
+    Body, ConnectivityResponse, Fetch, HeartbeatState, MessageParts, NameHolder, Padding, ProcessId, Sender,
+    TransferRequest, padding_to,
+};
 use tidings_core::{
-    Body, Config, ConnectivityResponse, Fetch, Generation, Heartbeat, HeartbeatState, Message, MessageCodec,
-    Moment, NameHolder, NodeId, NodeName, Padding, ProcessId, Rng, Sender, StreamEnd, StreamId, Version,
+    Config, Generation, Heartbeat, Message, MessageCodec, Moment, NodeId, NodeName, Rng, StreamEnd, StreamId,
+    Version,
 };
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -171,7 +174,7 @@ impl Prober {
             let message = self.build_probe(target_index, kind);
             match &mut self.encryptor {
                 Some(encryptor) if kind != ProbeKind::IdentifyNodeInPlaintext => {
-                    encryptor.send(now, to, &message.into());
+                    encryptor.send(now, to, &message);
                 }
                 _ => self.send_datagram(socket, to, &self.codec.encode(&message)).await,
             }
@@ -191,11 +194,11 @@ impl Prober {
             ProbeKind::CheckNameConflict => (self.local_id, Body::NameQuery(process_id)),
             ProbeKind::CheckDatagramSize(_) => (self.random_sender_id, Body::ConnectivityCheck(Padding(0))),
         };
-        let mut message = Message { sender: probe_sender_header(sender_id), exchange: exchange_id, body };
+        let mut message = Message::new(probe_sender_header(sender_id), exchange_id, body);
         if let ProbeKind::CheckDatagramSize(len) = kind {
             // The padding leaves room for the encryption overhead.
             let len = len.saturating_sub(self.max_datagram_bytes - self.config.datagram);
-            message.body = Body::ConnectivityCheck(padding_to(len, &message).unwrap_or_default());
+            *message.body_mut() = Body::ConnectivityCheck(padding_to(len, &message).unwrap_or_default());
         }
         message
     }
@@ -233,14 +236,14 @@ impl Prober {
         let now = self.now();
         let message = match &mut self.encryptor {
             Some(encryptor) if !is_plaintext || self.accepts_plaintext => {
-                encryptor.decrypt_datagram(now, from, bytes).ok()??.0.message
+                encryptor.decrypt_datagram(now, from, bytes).ok()??.0
             }
-            _ => self.codec.decode(bytes).ok()?,
+            _ => self.codec.decode(bytes, 0).ok()?,
         };
-        let &(target_index, kind, sent_at) = self.sent_probes.get(&message.exchange)?;
+        let &(target_index, kind, sent_at) = self.sent_probes.get(&message.exchange())?;
         let target = self.targets.get_mut(target_index)?;
         let is_first_reply = target.responder.is_none();
-        match (message.body, kind) {
+        match (message.body().clone(), kind) {
             // The probe itself came back, so the address leads to this socket.
             (Body::NameQuery(_) | Body::ConnectivityCheck(_), _) => {
                 target.routes_back_to_self = true;
@@ -264,7 +267,7 @@ impl Prober {
             }
             _ => return None,
         }
-        target.responder = Some(message.sender);
+        target.responder = Some(message.sender());
         let holder_address = target.name_conflict_reply.and_then(|name_holder| match name_holder {
             NameHolder::At(address) => Some(address),
             NameHolder::Gone(address) => address,
@@ -319,9 +322,14 @@ impl Prober {
         let stream = StreamId(self.opened_streams.len() as u64);
         self.opened_streams.push((target_index, is_encrypted));
         self.streams.open(stream, self.targets[target_index].address, is_encrypted);
-        let body = Body::Fetch(Fetch { digest_entries: Vec::new(), window: None });
-        let message = Message { sender: probe_sender_header(self.random_sender_id), exchange: 0, body };
-        self.streams.send(stream, &message.into());
+        let body = Body::Fetch(Fetch {
+            digest_entries: Vec::new(),
+            window: None,
+            accepts_compression: false,
+            transfer: TransferRequest::default(),
+        });
+        let message = Message::new(probe_sender_header(self.random_sender_id), 0, body);
+        self.streams.send(stream, &message);
     }
 
     fn on_stream_event(&mut self, StreamId(stream): StreamId, event: &StreamEvent) {

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use tidings_core::{ConnectivityResponse, Generation, NameHolder, NodeId, NodeName, Sender};
+use tidings_core::internal::{ConnectivityResponse, NameHolder, Sender};
+use tidings_core::{Generation, NodeId, NodeName};
 
 use super::diagnosis::{AddressDiagnosis, ClockDifference, StreamDiagnosis};
 

@@ -118,7 +118,7 @@ async fn run_seed_with_clock_offset(socket: UdpSocket, ahead_ms: u64) {
     let mut buffer = [0; 2_000];
     loop {
         let (len, from) = socket.recv_from(&mut buffer).await.unwrap();
-        let message = codec.decode(&buffer[..len]).unwrap();
+        let message = codec.decode(&buffer[..len], 0).unwrap();
         gossiper.handle_message(now, MessageSource::Datagram { from, len }, message).unwrap();
         while let Some(Transmit::Datagram { to, message }) = gossiper.poll_transmit() {
             socket.send_to(&codec.encode(&message), to).await.unwrap();

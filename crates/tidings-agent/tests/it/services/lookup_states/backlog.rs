@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use tidings_core::{Ack, Body, DeltaBatch, Message, MessageCodec, Rumor};
+use tidings_core::internal::{Ack, Body, DeltaBatch, MessageParts, Rumor};
+use tidings_core::{Message, MessageCodec};
 
 use super::answers::{ask, try_get};
 use super::{FLAGS, register};
@@ -39,9 +40,10 @@ impl Link {
         let codec = MessageCodec::new(CLUSTER);
         let mut buffer = [0; 2_000];
         let Ok(len) = self.sockets[to].recv(&mut buffer) else { return };
-        let Ok(mut envelope) = codec.decode_envelope(&buffer[..len], 0) else { return };
+        let Ok(mut message) = codec.decode(&buffer[..len], 0) else { return };
         if let Some(backlog) = self.backlog.lock().unwrap().as_mut().filter(|_| to == 0) {
-            let Message { sender, body, .. } = &mut envelope.message;
+            let sender = message.sender();
+            let body = message.body_mut();
             if matches!(body, Body::Piece(_)) {
                 return;
             }
@@ -51,10 +53,10 @@ impl Link {
                 && !deltas.is_empty()
             {
                 let body = Body::Ack2(DeltaBatch { deltas: std::mem::take(deltas), ..DeltaBatch::default() });
-                backlog.push(codec.encode(&Message { sender: *sender, exchange: 0, body }));
+                backlog.push(codec.encode(&Message::new(sender, 0, body)));
             }
         }
-        self.sockets[1 - to].send_to(&codec.encode_envelope(&envelope), self.agents[to]).unwrap();
+        self.sockets[1 - to].send_to(&codec.encode(&message), self.agents[to]).unwrap();
     }
 }
 

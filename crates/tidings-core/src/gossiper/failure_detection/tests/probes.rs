@@ -131,9 +131,7 @@ fn round_with_a_one_way_peer_also_reaches_a_peer_that_responds() {
         observer.wait(millis(250));
         observer.node.start_backup_round_if_due(observer.now);
         let recipients: Vec<_> = (observer.node.outbox.transmits.drain(..))
-            .filter_map(
-                |action| if let NetworkAction::Datagram { to, .. } = action { Some(to) } else { None },
-            )
+            .filter_map(|action| if let Transmit::Datagram { to, .. } = action { Some(to) } else { None })
             .collect();
         assert!(recipients.contains(&observer.node.routes().sendable_address(other_peer).unwrap()));
         deaf_peer_rounds += usize::from(recipients.contains(&address));

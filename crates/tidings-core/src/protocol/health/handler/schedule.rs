@@ -54,12 +54,13 @@ impl HealthNoticeHandler<'_> {
     /// Returns the versions that the sender of a message holds, and that lookups on this node lack. A node that
     /// is joining answers no lookups, so it does not fetch registrations twice.
     pub(crate) fn missing_announced_versions(&self, sender: Sender, body: &Body) -> Vec<DigestEntry> {
-        let (lines, large, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
+        let (digest_entries, oversized, deltas): (&[DigestEntry], &[DigestEntry], &[Delta]) = match body {
             _ if !self.has_joined => return Vec::new(),
             // No ACK2 follows a pull, so lacking its versions is not a sign of a backlog.
             Body::Syn(syn) if syn.is_pull => return Vec::new(),
             Body::Syn(syn) => (&syn.digest_entries, &[], &[]),
             Body::Ack(ack) => (&ack.digest_entries, &ack.oversized, &ack.deltas),
+            Body::HealthNotice(_) | Body::Transfer(_) => (&[], &[], &[]),
             Body::Ack2(batch) => (&[], &batch.oversized, &batch.deltas),
             Body::Push(push) => (&push.digest_entries, &push.oversized, &push.deltas),
             Body::Rumor(rumor) => (&rumor.digest_entries, &[], &rumor.deltas),
@@ -80,8 +81,12 @@ impl HealthNoticeHandler<'_> {
             | Body::Unwatch => return Vec::new(),
         };
         let delta_entries = deltas.iter().map(|delta| DigestEntry { max: delta.max, ..delta.digest_entry() });
-        let announced =
-            lines.iter().chain(large).copied().chain(delta_entries).chain([sender_digest_entry(sender)]);
+        let announced = digest_entries
+            .iter()
+            .chain(oversized)
+            .copied()
+            .chain(delta_entries)
+            .chain([sender_digest_entry(sender)]);
         announced.filter(|digest_entry| self.lacks_health_of(digest_entry)).collect()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Ordinary updates arrive within a few round trips of being announced, and cost nothing here. Only an update
 //! that is still missing after the polling period leads to a request. Requests go to the announcing peers in
-//! turn, so that one that is slow, unreachable or of an earlier release delays a notice by just one period.
+//! turn, so that one that is slow, unreachable or without health notices delays a notice by just one period.
 
 use std::collections::VecDeque;
 use std::time::Duration;

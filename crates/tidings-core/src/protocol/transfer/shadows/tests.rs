@@ -1,9 +1,8 @@
 //! Shadows that several sources fill at once, and their limits.
 
 use super::*;
-use crate::{
-    ChunkRequest, Entry, Generation, Heartbeat, Introduction, Key, NodeId, NodeName, Replica, Value, Version,
-};
+use crate::internal::{ChunkRequest, Introduction, Replica};
+use crate::{Entry, Generation, Heartbeat, Key, NodeId, NodeName, Value, Version};
 
 const NOW: Moment = Moment::from_micros(0);
 const LIMITS: StateSize = StateSize { keys: 4, bytes: 1_000 };

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidings_core::{Config, PlantedFault, PublishError, WriteError, plant};
+use tidings_core::internal::{PlantedFault, plant};
+use tidings_core::{Config, PublishError, WriteError};
 use tidings_sim::internal::Promise;
 use tidings_sim::{DiskAfterCrash, NodeIndex, PausedDelivery, Simulation, StreamFault, SubscriberId};
 

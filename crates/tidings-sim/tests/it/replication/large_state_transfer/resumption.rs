@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidings_core::Config;
+use tidings_core::internal::SimulatorHooks;
 use tidings_sim::{LinkFault, Links, NodeIndex, PerMille, Rule, Simulation, StreamFault, ballast};
 
 use super::{assert_runs_within, assert_sample_within, kbit_per_second, restart_with_marker, write_values};

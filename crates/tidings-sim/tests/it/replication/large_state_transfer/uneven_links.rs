@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidings_core::Config;
+use tidings_core::internal::SimulatorHooks;
 use tidings_sim::{LinkFault, Links, NodeIndex, Rule, Simulation, ballast};
 
 use super::kbit_per_second;

@@ -1,0 +1,27 @@
+//! What only this project's crates use: the parts of messages, the replicas, and the hooks for simulators. Any
+//! release may change this module.
+
+pub use crate::gossiper::api::simulator_hooks::{BookkeepingStats, SimulatorHooks};
+#[cfg(feature = "planted")]
+pub use crate::planted::{PlantedFault, plant};
+pub use crate::protocol::peers::partner_selection::RoundTargets;
+pub use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
+pub use crate::state::replica::shadow::{Assembly, ShadowReplica};
+pub use crate::state::replica::{ApplyOutcome, Replica};
+pub use crate::types::death_certificate::DeathCertificate;
+pub use crate::types::delta::{Delta, DeltaSpan, Introduction};
+pub use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
+pub use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
+pub use crate::types::digest_summary::Summary;
+pub use crate::types::version::HeartbeatState;
+pub use crate::wire::field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
+pub use crate::wire::health_notice::HealthNotice;
+pub use crate::wire::message::{
+    Ack, Body, CompactDuration, ConnectivityResponse, Cookie, DeltaBatch, DigestFingerprints, DigestWindow,
+    Evidence, Fetch, FetchPieces, GenerationRefusal, JoinStatus, MessageParts, NameHolder, Padding, Piece,
+    ProcessId, Push, ReplyPart, ReplyReceipt, Rumor, Sender, ShortHeartbeat, ShortHeartbeats, Syn,
+    WriteQuota,
+};
+pub use crate::wire::padding::padding_to;
+pub use crate::wire::reader_writer::{Reader, Writer};
+pub use crate::wire::transfer_section::{TransferRequest, TransferSection};

@@ -40,6 +40,7 @@ mod preflight_check;
 pub mod secret_file;
 #[cfg(test)]
 mod tests;
+pub(crate) mod text;
 mod vanished_files;
 
 use std::fs::TryLockError;

@@ -4,6 +4,7 @@
 //! trait, would appear in the API reference of its type.
 
 pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without_digest, unheard_seeds};
+pub use crate::disk::text::{MalformedText, decode_text};
 pub use crate::disk::{fsync, permissions, secret_file};
 pub use crate::encryption::installation::is_from_earlier_release;
 pub use crate::encryption::node_methods::reload_keys_and_check_peers;
@@ -12,7 +13,6 @@ pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscripti
 pub use crate::services::drain::wait_for_write_propagation;
 pub use crate::services::lookup_changes::watch_registrations;
 pub use crate::services::node_methods::settled_membership;
-pub use crate::text::{MalformedText, decode_text};
 pub use crate::topics::node_methods::publish_with_receipt;
 pub use crate::topics::publish_receipt::PublishReceipt;
 

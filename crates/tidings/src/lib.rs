@@ -92,7 +92,6 @@ mod runtime;
 mod seeds;
 #[cfg(feature = "serde")]
 mod serde_impls;
-mod text;
 pub mod transport;
 
 pub use tidings_core::{

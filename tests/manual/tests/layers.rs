@@ -35,7 +35,6 @@ const DAEMON_LAYERS: &[&str] = &[
 /// The modules of `tidings`, from the lowest layer up. The plumbing knows nothing of `Node`, `Builder` and `Driver`,
 /// which share a layer with the features. Each of its modules has a layer of its own, so they form no cycle.
 const LIBRARY_LAYERS: &[&str] = &[
-    "text",
     "error",
     "net",
     "runtime",

@@ -100,9 +100,9 @@ mod file {
 
     use tidings_encryption::{Key, Keyring};
 
+    use crate::disk::text::{MalformedText, decode_text};
     use crate::disk::{fsync, permissions, secret_file};
     use crate::error::Error;
-    use crate::text::{MalformedText, decode_text};
 
     /// The maximum size of a key file, in bytes.
     const MAX_KEY_FILE_BYTES: u64 = 64 << 10;

@@ -77,7 +77,7 @@ fault_detection_tests! {
     s6_detects_node_that_bumps_heartbeat_twice: BumpsHeartbeatTwice violates S6 with seed 0;
     s6_detects_node_that_decreases_heartbeat: DecreasesHeartbeat violates S6 with seed 0;
     s6_detects_node_that_bumps_generation_without_claim: BumpsGenerationWithoutClaim violates S6 with seed 0;
-    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 16;
+    s6_detects_node_that_ignores_request_watermark: IgnoresRequestWatermark violates S6 with seed 5;
     s6_detects_node_that_writes_outcome_before_change: WritesOutcomeBeforeChange violates S6 with seed 5;
     s7_detects_incarnation_that_begins_without_reset: BeginsWithoutReset violates S7 with seed 7;
     s7_detects_node_that_applies_delta_across_gap: AppliesDeltaAcrossGap violates S7 with seed 0;
@@ -106,7 +106,7 @@ fault_detection_tests! {
     l6_detects_self_sustaining_overload: IgnoresLocalHealth violates L6 with seed 335;
     f1_detects_node_that_never_convicts_some_nodes: NeverConvictsSomeNodes violates F1 with seed 5;
     f2_detects_node_that_convicts_after_one_failed_probe: ConvictsAfterOneFailedProbe violates F2 with seed 7;
-    f2_detects_node_that_forgets_live_node: ForgetsLiveNode violates F2 with seed 61;
+    f2_detects_node_that_forgets_live_node: ForgetsLiveNode violates F2 with seed 113;
     f2_detects_node_that_convicts_on_single_report: ConvictsOnSingleReport violates F2 with seed 27;
     f2_detects_node_that_skips_port_check: SkipsPortCheck violates F2 with seed 0;
     f3_detects_node_that_ignores_local_pause: IgnoresLocalPause violates F3 with seed 19;

@@ -177,7 +177,7 @@ impl ConfigReloader<'_> {
         // The steps that are most likely to fail come first, so that the settings then stay as they are.
         // The contents of the key, token and certificate files may have changed even if their paths have not.
         let (have_keys_changed, lockout_warning) =
-            reload_keys_and_check_peers(&self.node, new_config.adopted_key.clone())
+            reload_keys_and_check_peers(self.node, new_config.adopted_key.clone())
                 .await
                 .map_err(to_cli_error)?;
         report.changed.extend(have_keys_changed.then(|| "key_file".to_owned()));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, NameHolder, Sender, Summary};
+use tidings_core::internal::{MessageParts, SimulatorHooks, Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, NameHolder, Sender, Summary};
 use tidings_core::{Config, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message, MessageCodec, MessageSource, Mode, Moment, NodeName, Request, RequestPolicy, StreamId, Time, Transmit, Value, Version, WallClock};
 
 /// The cluster name used in the golden messages (reference encodings of the wire format), which form the
@@ -128,16 +128,16 @@ impl NodeHarness {
     pub(crate) fn respond_with_ack(&mut self, has_much: bool, large: &[DigestEntry]) {
         self.respond_as_peer(Body::Ack(Ack {
             summary: Summary(7),
-            heads: Vec::new(),
-            beats: None,
+            heartbeats: Vec::new(),
+            short_heartbeats: None,
             evidence: Vec::new(),
-            lines: Vec::new(),
+            digest_entries: Vec::new(),
             missing: Vec::new(),
             deltas: Vec::new(),
-            large: large.to_vec(),
-            has_much,
+            oversized: large.to_vec(),
+            is_far_behind: has_much,
             cookie: None,
-            share: None,
+            write_quota: None,
             newcomer: None,
             outdated: Vec::new(),
             accepts_watch: false,
@@ -215,10 +215,10 @@ impl NodeHarness {
                 Transmit::Datagram { to, message } => {
                     let len = self.checked_encoded_len(&message, self.node.config().datagram);
                     *output.datagram_bytes.entry(to).or_default() += len;
-                    if matches!(message.body, Body::Syn(_) | Body::NameQuery(_)) {
-                        self.latest_exchange_ids.insert(to, message.exchange);
+                    if matches!(message.body(), Body::Syn(_) | Body::NameQuery(_)) {
+                        self.latest_exchange_ids.insert(to, message.exchange());
                     } else if to == PEER_ADDRESS && message.body().health_notice().is_some() {
-                        self.peer_token = message.exchange;
+                        self.peer_token = message.exchange();
                     }
                 }
                 Transmit::Open { stream, .. } => self.opened_stream = Some(stream),
@@ -272,7 +272,7 @@ impl NodeHarness {
 pub(crate) fn message_from_peer(exchange: u32, body: Body) -> Message {
     let heartbeat_state = HeartbeatState { generation: PEER_GENERATION, heartbeat: Heartbeat(100) };
     Message::new(
-        Sender { id: node_name("carl").id(), head: heartbeat_state, max: Version(1) },
+        Sender { id: node_name("carl").id(), heartbeat: heartbeat_state, max: Version(1) },
         exchange,
         body,
     )
@@ -313,7 +313,7 @@ fn death_certificate_delta(owner: &str) -> Delta {
         name.id(),
         DeathCertificate {
             name,
-            head: heartbeat_state,
+            heartbeat: heartbeat_state,
             entered: forgotten_at,
             until: forgotten_at + 600 * SECOND,
         },

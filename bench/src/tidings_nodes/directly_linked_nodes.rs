@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{Body};
+use tidings_core::internal::{MessageParts, Body};
 use tidings_core::{Message, Gossiper, MessageCodec, MessageSource, Moment, Transmit, StreamEnd, StreamId, Time};
 
 use crate::cpu_time::measure_cpu_time;
@@ -188,7 +188,7 @@ impl DirectlyLinkedNodes {
     }
 
     fn send_datagram(&mut self, from: usize, to: SocketAddr, mut message: Message) {
-        let is_syn = matches!(message.body, Body::Syn(_));
+        let is_syn = matches!(message.body(), Body::Syn(_));
         let (apparent_sender, to) = match (&mut self.impersonation, synthetic_data::node_index_at(to)) {
             (Some(impersonation), Some(to)) => {
                 impersonation.rewrite_sender(from, to, is_syn, &mut message)

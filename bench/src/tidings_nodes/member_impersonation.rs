@@ -1,6 +1,7 @@
 //! Lets two running nodes stand in for a whole cluster, so that an exchange in a large cluster can be
 //! measured without running every member.
 
+use tidings_core::internal::MessageParts;
 use tidings_core::{Message, NodeId, Rng};
 
 use crate::tidings_nodes::prebuilt_cluster;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidings_core::internal::{Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, PreloadedMembers, Sender};
+use tidings_core::internal::{SimulatorHooks, MessageParts, Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, PreloadedMembers, Sender};
 use tidings_core::{Config, Entry, Generation, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec, Moment, NodeId, NodeName, Time, Value, Version, VersionedValue, WallClock};
 
 use crate::synthetic_data;
@@ -55,7 +55,7 @@ impl PrebuiltCluster {
         let deltas = (0..self.node_count).map(|number| full_delta(&self.isolated_node(number))).collect();
         let body = Body::Ack2(DeltaBatch { deltas, ..DeltaBatch::default() });
         let heartbeat_state = HeartbeatState { generation: Generation(1), heartbeat: Heartbeat(0) };
-        let sender = Sender { id: NodeId(0), head: heartbeat_state, max: Version(0) };
+        let sender = Sender { id: NodeId(0), heartbeat: heartbeat_state, max: Version(0) };
         MessageCodec::new("bench").encode(&Message::new(sender, 0, body)).len()
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Event, EventKind, Generation, Gossiper, Identity, Key, MemberState, Message, MessageCodec,
+    Config, Event, EventKind, Generation, Gossiper, Identity, Key, MemberState, MessageCodec,
     MessageSource, Moment, NodeName, SavePayload, SaveRequest, StreamEnd, StreamId, Time, Transmit, Value,
     WallClock,
 };
@@ -148,11 +148,10 @@ impl Driver {
 
     fn arrive(&mut self, to: usize, way: Way) {
         let now = self.now;
-        let open = |codec: &MessageCodec, bytes: &[u8]| -> Message { codec.decode(bytes, 0).unwrap() };
         match way {
             Way::Datagram { from, bytes } => {
                 let peer = MessageSource::Datagram { from, len: bytes.len() };
-                let message = open(&self.codec, &bytes);
+                let message = self.codec.decode(&bytes, 0).unwrap();
                 self.nodes[to].handle_message(now, peer, message).unwrap();
             }
             Way::Wish { other } => {
@@ -166,7 +165,7 @@ impl Driver {
             }
             Way::Frame { stream, bytes } => {
                 let peer = MessageSource::Stream { stream, len: bytes.len() };
-                let message = open(&self.codec, &bytes);
+                let message = self.codec.decode(&bytes, self.nodes[to].config().max_stream_message_len()).unwrap();
                 self.nodes[to].handle_message(now, peer, message).unwrap();
             }
             Way::Written { stream } => self.nodes[to].handle_stream_written(now, stream),

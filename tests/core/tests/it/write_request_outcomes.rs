@@ -151,6 +151,8 @@ fn restarted_owner_keeps_outcomes_until_synced_with_the_requester() {
     let id = ann.request(time_at_second(1), previous_owner.name(), large_request, HOUR).unwrap();
     replicate(&ann, &mut previous_owner, time_at_second(1));
     let mut owner = start_owner(own_entries(&previous_owner));
+    // A node that is still joining would decline the truncated delta.
+    owner.found(time_at_second(2));
     replicate_with_byte_limit(&ann, &mut owner, time_at_second(2), 600);
     let known_version = owner.replica(ann.name().id()).unwrap().max_version();
     assert!(known_version < ann.own_version(), "the request has not come yet");

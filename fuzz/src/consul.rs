@@ -5,7 +5,7 @@ use std::hint::black_box;
 use tidings_consul::{
     ApiRequest, DefinitionDirectory, DefinitionOptions, Directory, Host, LatestCheckOutputs,
 };
-use tidings_core::{Key};
+use tidings_core::Key;
 
 /// Treats `bytes` as an HCL file and as a JSON file, and returns whether they define a service as either.
 pub fn fuzz_definitions(bytes: &[u8]) -> bool {

@@ -7,8 +7,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{MessageParts, SimulatorHooks, Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, NameHolder, Sender, Summary};
-use tidings_core::{Config, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message, MessageCodec, MessageSource, Mode, Moment, NodeName, Request, RequestPolicy, StreamId, Time, Transmit, Value, Version, WallClock};
+use tidings_core::internal::{
+    Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, MessageParts,
+    NameHolder, Sender, SimulatorHooks, Summary,
+};
+use tidings_core::{
+    Config, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message, MessageCodec, MessageSource,
+    Mode, Moment, NodeName, Request, RequestPolicy, StreamId, Time, Transmit, Value, Version, WallClock,
+};
 
 /// The cluster name used in the golden messages (reference encodings of the wire format), which form the
 /// fuzzer's seed corpus.

@@ -5,7 +5,10 @@ use std::io;
 use std::path::Path;
 
 use tidings_core::internal::{Body, DeltaBatch, DigestEntry, Fetch, MessageParts, TransferRequest};
-use tidings_core::{Entry, Generation, Key, MessageCodec, NodeName, SavedChanges, SavedState, Value, Version, WallClock, frame};
+use tidings_core::{
+    Entry, Generation, Key, MessageCodec, NodeName, SavedChanges, SavedState, Value, Version, WallClock,
+    frame,
+};
 
 use crate::encrypted_datagram::opcode;
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};

@@ -1,6 +1,9 @@
 //! Fuzzes the parsers for the files in the data directory, and starts a node from each state that parses.
 
-use tidings_core::{Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavePayload, SaveRequest, SavedState, Time, Value, WallClock};
+use tidings_core::{
+    Config, Generation, Gossiper, Identity, Key, Moment, NodeName, SavePayload, SaveRequest, SavedState,
+    Time, Value, WallClock,
+};
 
 use crate::format;
 use crate::node_harness::{CLUSTER_NAME, LOCAL_ADDRESS, PEER_ADDRESS};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ProtocolVersion, spawn_chitchat};
-use tidings_core::{Rng};
+use tidings_core::Rng;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 

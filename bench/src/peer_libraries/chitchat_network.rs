@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::transport::{ChannelTransport, RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
-use tidings_core::{Rng};
+use tidings_core::Rng;
 use tokio::time::{Instant, sleep_until};
 
 /// The fault settings and the traffic counters that all sockets of a network share.

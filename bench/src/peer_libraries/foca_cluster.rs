@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use foca::{AccumulatingRuntime, Member, OwnedNotification, Timer};
-use tidings_core::{Rng};
+use tidings_core::Rng;
 
 use crate::peer_libraries::foca_node::{FocaId, FocaNode, new_foca_node};
 use crate::simulated_cluster::{

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{MessageParts, Body};
-use tidings_core::{Message, Gossiper, MessageCodec, MessageSource, Moment, Transmit, StreamEnd, StreamId, Time};
+use tidings_core::internal::{Body, MessageParts};
+use tidings_core::{
+    Gossiper, Message, MessageCodec, MessageSource, Moment, StreamEnd, StreamId, Time, Transmit,
+};
 
 use crate::cpu_time::measure_cpu_time;
 use crate::synthetic_data;
@@ -190,9 +192,7 @@ impl DirectlyLinkedNodes {
     fn send_datagram(&mut self, from: usize, to: SocketAddr, mut message: Message) {
         let is_syn = matches!(message.body(), Body::Syn(_));
         let (apparent_sender, to) = match (&mut self.impersonation, synthetic_data::node_index_at(to)) {
-            (Some(impersonation), Some(to)) => {
-                impersonation.rewrite_sender(from, to, is_syn, &mut message)
-            }
+            (Some(impersonation), Some(to)) => impersonation.rewrite_sender(from, to, is_syn, &mut message),
             (_, to) => (from, to.unwrap_or(usize::MAX)),
         };
         if !self.nodes.contains_key(&to) {

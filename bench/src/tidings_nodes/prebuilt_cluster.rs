@@ -4,8 +4,14 @@
 
 use std::time::Duration;
 
-use tidings_core::internal::{SimulatorHooks, MessageParts, Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, PreloadedMembers, Sender};
-use tidings_core::{Config, Entry, Generation, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec, Moment, NodeId, NodeName, Time, Value, Version, VersionedValue, WallClock};
+use tidings_core::internal::{
+    Body, Delta, DeltaBatch, DeltaSpan, HeartbeatState, Introduction, MessageParts, PreloadedMembers, Sender,
+    SimulatorHooks,
+};
+use tidings_core::{
+    Config, Entry, Generation, Gossiper, Heartbeat, Identity, Key, Message, MessageCodec, Moment, NodeId,
+    NodeName, Time, Value, Version, VersionedValue, WallClock,
+};
 
 use crate::synthetic_data;
 

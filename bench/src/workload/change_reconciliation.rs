@@ -2,8 +2,8 @@
 //! lacks.
 
 use chitchat::ProtocolVersion;
+use tidings_core::Version;
 use tidings_core::internal::SimulatorHooks;
-use tidings_core::{Version};
 
 use crate::cpu_time::{as_micros_f64, measure_cpu_time};
 use crate::library_versions;

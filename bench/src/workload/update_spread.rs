@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_core::{Rng};
+use tidings_core::Rng;
 
 use crate::library_versions;
 use crate::peer_libraries::chitchat_cluster::ChitchatCluster;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
-use tidings_core::{Rng};
+use tidings_core::Rng;
 use tidings_fuzz::{FuzzTarget, TARGETS, mutate};
 
 /// The maximum number of successfully parsed inputs that are kept for further mutation.

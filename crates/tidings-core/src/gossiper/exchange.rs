@@ -173,11 +173,8 @@ impl Gossiper {
         piggyback
     }
 
-    fn receive_syn(&mut self, received: &DatagramMetadata, syn: &Syn) {
-        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
-        if let Some(cookie) = syn.cookie {
-            self.address_validator.validate_with_cookie(from, cookie, now.moment);
-        }
+    /// Records what `syn` says about its sender and about other nodes.
+    fn learn_from_syn(&mut self, now: Time, sender: Sender, syn: &Syn) {
         self.on_direct_contact(now, sender);
         self.merge_heartbeats(now, &syn.heartbeats);
         self.merge_failure_evidence(now, sender.id, &syn.evidence);
@@ -190,6 +187,14 @@ impl Gossiper {
         );
         self.on_reported_over_limit_updates(now, &syn.rejected);
         self.compare_summaries(sender.id, syn.summary);
+    }
+
+    fn receive_syn(&mut self, received: &DatagramMetadata, syn: &Syn) {
+        let &DatagramMetadata { now, source_address: from, sender, exchange_id, .. } = received;
+        if let Some(cookie) = syn.cookie {
+            self.address_validator.validate_with_cookie(from, cookie, now.moment);
+        }
+        self.learn_from_syn(now, sender, syn);
         if !syn.sketch.is_empty() {
             digest::maintain_sketch(&mut self.cluster, &self.config);
         }

@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings_core::{
-    Config, Event, EventKind, Generation, Gossiper, Identity, Key, MemberState, MessageCodec,
-    MessageSource, Moment, NodeName, SavePayload, SaveRequest, StreamEnd, StreamId, Time, Transmit, Value,
-    WallClock,
+    Config, Event, EventKind, Generation, Gossiper, Identity, Key, MemberState, MessageCodec, MessageSource,
+    Moment, NodeName, SavePayload, SaveRequest, StreamEnd, StreamId, Time, Transmit, Value, WallClock,
 };
 
 /// One end of a stream: whose it is, and what that one calls it.
@@ -165,7 +164,8 @@ impl Driver {
             }
             Way::Frame { stream, bytes } => {
                 let peer = MessageSource::Stream { stream, len: bytes.len() };
-                let message = self.codec.decode(&bytes, self.nodes[to].config().max_stream_message_len()).unwrap();
+                let message =
+                    self.codec.decode(&bytes, self.nodes[to].config().max_stream_message_len()).unwrap();
                 self.nodes[to].handle_message(now, peer, message).unwrap();
             }
             Way::Written { stream } => self.nodes[to].handle_stream_written(now, stream),

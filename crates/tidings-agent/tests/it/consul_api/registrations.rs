@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{CONSUL_FLAGS, array_len, consul_get, consul_put, consul_request, repeat_blocking_query_until};
-use crate::harness::{Agent, reserve_address};
+use crate::harness::{Agent, http_request, reserve_address};
 
 const REGISTER: &str = "agent/service/register";
 
@@ -18,6 +18,20 @@ fn empty_and_default_values_are_accepted() {
     consul_put(&agent, REGISTER, &body);
     assert_eq!(consul_get(&agent, "agent/checks"), json!({}));
     assert_eq!(consul_get(&agent, "agent/service/web")["Meta"], json!({"a": ""}));
+}
+
+#[test]
+fn byte_order_mark_is_ignored_in_a_registration_but_kept_in_a_value() {
+    let agent = Agent::start("a", &CONSUL_FLAGS);
+    let address = agent.consul_address.expect("it serves Consul's API");
+    let body = "\u{feff}{\"Name\": \"web\"}\r\n";
+    let request_line = format!("PUT /v1/{REGISTER} HTTP/1.1");
+    let response = http_request(address, &request_line, &[&format!("Host: {address}")], body.as_bytes());
+    assert_eq!(response.status, 200, "{}", response.body);
+    assert_eq!(consul_get(&agent, "agent/service/web")["Service"], "web");
+
+    agent.request("PUT", "/v1/kv/@self/file", body.as_bytes());
+    assert_eq!(agent.get_json("/v1/kv/@self/file")["value"], body);
 }
 
 /// Consul refuses these definitions, but scripts written for earlier releases of Tidings may rely on them.

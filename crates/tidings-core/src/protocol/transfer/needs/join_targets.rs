@@ -12,8 +12,7 @@ use crate::types::time::Moment;
 /// How often the target for one owner moves on to the writes that were made meanwhile.
 const MAX_EXTRA_PASSES: u8 = 2;
 
-/// An owner of which a joining node has applied a truncated delta, usually because its source runs a release
-/// that sends no chunks.
+/// An owner of which a joining node has applied a truncated delta. That is rare, because it asks for whole ones.
 ///
 /// Such a delta omits the keys that its sender has seen overwritten (promise P1), and a peer that is less up
 /// to date will not send them either. The node therefore has to catch up with that sender. The deltas that

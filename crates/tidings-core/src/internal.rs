@@ -4,7 +4,6 @@
 pub use crate::gossiper::api::simulator_hooks::{BookkeepingStats, SimulatorHooks};
 #[cfg(feature = "planted")]
 pub use crate::planted::{PlantedFault, plant};
-pub use crate::protocol::peers::partner_selection::RoundTargets;
 pub use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 pub use crate::state::replica::shadow::{Assembly, ShadowReplica};
 pub use crate::state::replica::{ApplyOutcome, Replica};

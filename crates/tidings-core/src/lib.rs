@@ -30,7 +30,10 @@
 //!
 //! ```
 //! use std::net::SocketAddr;
-//! use tidings_core::{//!     Config, Gossiper, Identity, Key, MessageCodec, MessageSource, Moment, Transmit, NodeName, Time, //!     Value, WallClock, //!};
+//! use tidings_core::{
+//!     Config, Gossiper, Identity, Key, MessageCodec, MessageSource, Moment, NodeName, Time, Transmit, Value,
+//!     WallClock,
+//! };
 //!
 //! let mut now = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 //! let address_of = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
@@ -106,6 +109,7 @@ pub use protocol::failure::crash_check::PortCheck;
 pub use protocol::failure::unresponsive_nodes::UnresponsiveNodes;
 pub use protocol::lifecycle::name_claims::ContestedName;
 pub use protocol::lifecycle::name_conflict::NameConflict;
+pub use protocol::peers::partner_selection::RoundTargets;
 pub use protocol::transfer::needs::rejections::{RejectedOwner, RejectionCause};
 pub use state::event::{Event, EventKind, UnreachableCause};
 pub use state::owner::{PersistMark, SavePayload, SaveRequest, SavedChanges, SavedState};

@@ -48,7 +48,7 @@ impl GossipAddressSettings {
         self.build_loopback_notice(gossip_address, "restart", external_addresses)
     }
 
-    /// Like [`loopback_notice`](Self::loopback_notice), for an agent that has not been started yet.
+    /// Returns the notice for an agent that has not been started yet.
     pub fn loopback_notice_before_start(&self, gossip_address: SocketAddr) -> Option<LoopbackNotice> {
         self.build_loopback_notice(gossip_address, "start the agent", external_addresses)
     }

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use tidings_core::internal::RoundTargets;
-use tidings_core::{RequestOutcome, UnansweredReason};
+use tidings_core::{RequestOutcome, RoundTargets, UnansweredReason};
 
 use crate::{NodeIndex, TrafficCounts};
 

@@ -255,6 +255,6 @@ impl WatchHandler<'_> {
 
     fn send(&mut self, stream: StreamId, body: Body) {
         let message = outbox::build_message(self.cluster, 0, body);
-        self.outbox.transmits.push_back(Transmit::Frame { stream, message: message.into() });
+        self.outbox.transmits.push_back(Transmit::Frame { stream, message });
     }
 }

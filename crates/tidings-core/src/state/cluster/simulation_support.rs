@@ -16,7 +16,7 @@ use crate::types::version::Heartbeat;
 /// one process hold the same state about each other.
 ///
 /// Clones share the same pool. The pool holds only weak references, and does not affect how a node behaves.
-/// See [`Gossiper::set_interner`](crate::Gossiper::set_interner).
+/// See [`SimulatorHooks::set_interner`](crate::internal::SimulatorHooks::set_interner).
 #[derive(Debug, Clone, Default)]
 pub struct Interner(Arc<Mutex<BTreeMap<NodeId, Vec<Weak<NodeRecord>>>>>);
 
@@ -39,7 +39,7 @@ impl Interner {
 
 /// A snapshot of many nodes' own states, which lets a large simulation start with every node already knowing
 /// the others. Build it once, and pass it to each node's
-/// [`Gossiper::warm_start`](crate::Gossiper::warm_start).
+/// [`SimulatorHooks::warm_start`](crate::internal::SimulatorHooks::warm_start).
 #[derive(Debug)]
 pub struct PreloadedMembers(Vec<PreloadedMember>);
 

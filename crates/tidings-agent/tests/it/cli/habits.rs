@@ -25,7 +25,7 @@ fn owner_names_another_nodes_key_in_every_command() {
 
     let refusal = ann.run_cli(&["set", "it's *", "1", "--owner", "bob"]);
     refusal.assert_failed(1, "run `tidings reload` there");
-    refusal.assert_failed(1, r"--allow-requests 'it'\''s *'");
+    refusal.assert_failed(1, r#"--allow-requests "it's *""#);
 }
 
 #[test]

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::internal::{Body, Delta, SimulatorHooks};
+use crate::gossiper::api::simulator_hooks::SimulatorHooks;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
 use crate::wire::health_notice::MAX_NOTICE_DATAGRAM;
+use crate::wire::message::{Ack, Body, Rumor};
 use crate::{
     ArrivalPath, Config, EventKind, Gossiper, Identity, Key, Message, MessageCodec, MessageSource, Moment,
     NodeName, Revision, Rng, Time, Transmit, Value, WallClock,
@@ -192,9 +195,9 @@ impl Network {
 
 /// Replaces the deltas in `body` with their announcements. Returns whether anything is left to deliver.
 fn withhold_deltas(body: &mut Body) -> bool {
-    let announce = |delta: Delta| crate::internal::DigestEntry { max: delta.max, ..delta.digest_entry() };
-    if let Body::Ack(crate::internal::Ack { digest_entries, deltas, .. })
-    | Body::Rumor(crate::internal::Rumor { digest_entries, deltas, .. }) = body
+    let announce = |delta: Delta| DigestEntry { max: delta.max, ..delta.digest_entry() };
+    if let Body::Ack(Ack { digest_entries, deltas, .. }) | Body::Rumor(Rumor { digest_entries, deltas, .. }) =
+        body
     {
         digest_entries.extend(deltas.drain(..).map(announce));
     } else if let Body::Ack2(batch) = body {

@@ -1,7 +1,7 @@
 //! How reports of failed probes, and their refutations, are spread.
 
 use super::*;
-use crate::internal::SimulatorHooks;
+use crate::gossiper::api::simulator_hooks::SimulatorHooks;
 
 #[test]
 fn evidence_is_broadcast_when_it_is_strong_and_again_when_it_is_conclusive() {

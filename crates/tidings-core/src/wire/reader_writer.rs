@@ -1,7 +1,7 @@
 //! The primitives of the wire format: a [`Writer`] and a [`Reader`] for big-endian integers, varints and
 //! length-prefixed bytes. Varints are unsigned LEB128, and only their shortest encoding is accepted.
 
-use super::WireError;
+use super::error::WireError;
 
 /// An encoder that appends integers and byte strings to a buffer.
 #[derive(Debug, Default)]

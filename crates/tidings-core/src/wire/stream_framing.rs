@@ -1,7 +1,7 @@
 //! Length-prefixed framing for messages on a TCP stream. The driver calls [`frame`] before it writes a
 //! message, and passes the bytes that it reads to a [`FrameDecoder`].
 
-use super::WireError;
+use super::error::WireError;
 
 /// Prefixes an encoded message with its length as a big-endian `u32`, for sending on a stream.
 #[must_use]

@@ -10,9 +10,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidings::internal::{MalformedText, decode_text};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
+
+use crate::error::{CliError, ExitKind};
 
 /// The maximum size of a file that a flag or a setting names.
 const MAX_FILE_BYTES: u64 = 16 << 20;
+const MAX_TOML_TOKENS: usize = 1_500_000;
+/// The maximum number of `[`, `{` and `.` in a TOML file. Each can open a table, which takes about a kilobyte.
+const MAX_TOML_TABLES: usize = 100_000;
 /// The longest duration, in years. It allows any spelling of "for ever", but cannot make a deadline overflow.
 const MAX_DURATION_YEARS: u64 = 10_000;
 
@@ -29,6 +36,26 @@ pub fn read_limited(input: impl io::Read) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
+}
+
+/// Fails if the TOML `text` from `path` has too many items. Parsing takes up to 500 times the file's size.
+pub fn check_toml_size(path: &Path, text: &str) -> Result<(), CliError> {
+    let mut table_count = 0;
+    for (index, token) in Source::new(text).lex().enumerate() {
+        let opens_table = matches!(
+            token.kind(),
+            TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket | TokenKind::Dot
+        );
+        table_count += usize::from(opens_table);
+        if index > MAX_TOML_TOKENS || table_count > MAX_TOML_TABLES {
+            let message = format!(
+                "{} exceeds the limit of {MAX_TOML_TOKENS} TOML tokens or {MAX_TOML_TABLES} tables and lists",
+                path.display()
+            );
+            return Err(CliError::new(ExitKind::Usage, message, "remove entries from the file"));
+        }
+    }
+    Ok(())
 }
 
 /// Reads a PEM file. Malformed text is no error, because the comments in a bundle may have any encoding.

@@ -15,7 +15,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::user_input::{decode_text_file, read_file};
+use tidings_api::user_input::{check_toml_size, decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 
 use super::run::{fail_on_violation, read_scenario, replay_command};
@@ -175,6 +175,7 @@ fn compare_costs(args: &CompareArgs, baseline_path: &Path) -> Result<Vec<MetricC
             .map_err(|error| file_write_error(baseline_path, &error.to_string()))?;
     }
     let text = read_baseline(baseline_path)?;
+    check_toml_size(baseline_path, &text)?;
     let baseline: Baseline =
         toml::from_str(&text).map_err(|error| invalid_baseline_error(baseline_path, &error.to_string()))?;
     check_scenarios_exist(baseline_path, &baseline, &current_costs)?;

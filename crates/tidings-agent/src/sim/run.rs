@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, parse_duration_arg};
 use tidings_api::text_format::escape_for_terminal;
-use tidings_api::user_input::{decode_text_file, read_file};
+use tidings_api::user_input::{check_toml_size, decode_text_file, read_file};
 use tidings_cli::output::{self, Column, OutputArgs, OutputFormat};
 use tidings_sim::internal::generate_scenario;
 use tidings_sim::scenario::{Measurements, Outcome, Scenario, ScenarioError};
@@ -73,6 +73,7 @@ pub(super) fn read_scenario(file: &Path) -> Result<Scenario, CliError> {
             fix,
         )
     })?;
+    check_toml_size(file, &text)?;
     Scenario::parse(&text).map_err(|error| {
         let message = format!("invalid scenario file {}: {error}", file.display());
         CliError::new(ExitKind::Usage, message, scenario_error_advice(&error))

@@ -22,7 +22,7 @@ use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, print_warning};
 use tidings_api::listen_address::{ApiAddress, parse_port_only};
 use tidings_api::text_format::TYPO_SIMILARITY_THRESHOLD;
-use tidings_api::user_input::{decode_text_file, parse_list, read_file};
+use tidings_api::user_input::{check_toml_size, decode_text_file, parse_list, read_file};
 use toml::Spanned;
 
 use crate::config::AgentConfig;
@@ -504,6 +504,7 @@ fn read_config_file(
 ) -> Result<ConfigLayer, CliError> {
     let usage_error = |message: String, fix: String| CliError::new(ExitKind::Usage, message, fix);
     let text = read_config_text(path)?;
+    check_toml_size(path, &text)?;
     let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
     let line_of_offset = |offset: usize| line_ends.partition_point(|line_end| *line_end < offset) + 1;
     let mut table: BTreeMap<Spanned<String>, Spanned<Value>> = toml::from_str(&text).map_err(|error| {

@@ -92,3 +92,14 @@ fn the_seventeenth_open_query_is_told_the_limit() {
     assert!(refused[0].body.contains("already has 16 open queries"), "{}", refused[0].body);
     assert!(refused[0].headers.contains("retry-after: 1\r\n"), "{}", refused[0].headers);
 }
+
+#[test]
+fn toml_with_millions_of_items_is_refused_before_it_exhausts_memory() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("large.toml");
+    for item in ["1,", "\n", "{a.b=1},"] {
+        fs::write(&path, format!("seed = [{}]", item.repeat(14_000_000 / item.len()))).unwrap();
+        run_with_endless_input(&format!("config show --config {}", path.display()))
+            .assert_failed(2, "TOML tokens");
+    }
+}

@@ -234,6 +234,15 @@ impl Disk {
         Ok(())
     }
 
+    /// Merges the journal's changes, if any, into a new snapshot of the full state. Files that were damaged while the
+    /// node ran are left untouched, so that the next start reports the damage.
+    pub(crate) fn compact_journal(&self) -> io::Result<()> {
+        if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
+            return Ok(());
+        }
+        self.save(&self.read_intact_state()?)
+    }
+
     /// Returns how many bytes of changes the journal can still take. Zero means that the full state must be
     /// saved.
     pub(crate) fn remaining_journal_bytes(&self) -> usize {

@@ -74,6 +74,11 @@ impl Journal {
         (self.end_offset - self.next_record_offset).saturating_sub(file_formats::RECORD_OVERHEAD_BYTES)
     }
 
+    /// Returns whether the journal has no records.
+    pub(super) fn is_empty(&self) -> bool {
+        self.record_count == 0
+    }
+
     /// Appends a record, which is durable once this returns.
     pub(super) fn append(&mut self, files: &dyn FileSystem, body: &[u8]) -> io::Result<()> {
         let mut record = file_formats::encode_journal_record(self.snapshot_sequence, self.record_count, body);

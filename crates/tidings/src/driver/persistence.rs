@@ -166,6 +166,7 @@ impl Driver {
             self.restore_vanished_files();
             self.finish_file_restore().await;
             self.state_saver().save_peers();
+            self.state_saver().compact_journal().await;
         }
         self.finish_peers_save().await;
         let is_failing = self.core.shared_status().is_some_and(|status| status.is_disk_failing);
@@ -452,6 +453,18 @@ impl StateSaver<'_> {
                     );
                 }
             }
+        }
+    }
+
+    /// Merges the journal into the state files, so that a stopped node has two copies of its latest writes.
+    async fn compact_journal(&self) {
+        let Some(disk) = self.persistence.disk.clone() else { return };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {
+            tracing::warn!(
+                %error,
+                "cannot merge the journal (the log of recent writes) into the state files, so it has the only copy of \
+                 the latest writes"
+            );
         }
     }
 }

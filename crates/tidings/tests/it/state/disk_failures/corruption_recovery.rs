@@ -120,7 +120,22 @@ async fn a_damaged_last_journal_record_is_reported() {
     }
 }
 
-/// An orderly stop must not hide that the journal lost writes.
+#[tokio::test]
+async fn stopped_node_does_not_need_its_journal() {
+    let dir = TempDir::new().unwrap();
+    let builder = Node::builder("ann").network(&tidings::testing::Network::new()).data_dir(dir.path());
+    let node = builder.clone().start().await.unwrap();
+    node.set("color", "red").await.unwrap();
+    node.stop().await;
+    for file in ["journal", "journal.count"] {
+        fs::remove_file(dir.path().join(file)).unwrap();
+    }
+    let node = builder.start().await.unwrap();
+    assert!(node.get("ann", "color").await.unwrap().is_some());
+}
+
+/// A stopping node merges the journal into its state files. That merge must not hide that the journal lost
+/// writes.
 #[tokio::test]
 async fn runtime_journal_damage_is_reported_after_restart() {
     let dir = TempDir::new().unwrap();

@@ -102,7 +102,7 @@ spec:
               exec: {command: [sleep, "10"]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
-            limits: {memory: 256Mi}
+            limits: {memory: 512Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -120,4 +120,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 100Mi}
+          requests: {storage: 1Gi}

@@ -99,7 +99,7 @@ pub(crate) fn run_in_parallel<T: Send>(jobs: Vec<Job<'_, T>>) -> Vec<T> {
 pub(crate) const FALSE_POSITIVES_WORKLOAD: Workload = false_positives::WORKLOAD;
 
 /// All workloads, in the order in which they run and appear in the table.
-pub(crate) const ALL_WORKLOADS: [Workload; 27] = [
+pub(crate) const ALL_WORKLOADS: [Workload; 28] = [
     idle_exchange::WORKLOAD,
     change_reconciliation::WORKLOAD,
     cpu_instruction_count::WORKLOAD,
@@ -120,6 +120,7 @@ pub(crate) const ALL_WORKLOADS: [Workload; 27] = [
     real::write_spread::WORKLOAD,
     real::shared_write::WORKLOAD,
     real::confirmed_write::WORKLOAD,
+    real::large_store::WORKLOAD,
     real::crash_detection::WORKLOAD,
     real::steady_load::TOPIC_WORKLOAD,
     real::message_throughput::WORKLOAD,

@@ -15,6 +15,7 @@ mod input_mutator;
 mod key_files;
 mod node_harness;
 mod seed_corpus;
+mod shared_store;
 mod state_files;
 mod stream;
 
@@ -35,6 +36,7 @@ pub use health_checks::fuzz_http;
 pub use input_mutator::{InputShape, mutate};
 pub use key_files::fuzz_keys;
 pub use seed_corpus::generate_seeds;
+pub use shared_store::fuzz_store;
 pub use state_files::fuzz_state;
 pub use stream::fuzz_stream;
 
@@ -51,7 +53,7 @@ pub struct FuzzTarget {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [FuzzTarget; 11] = [
+pub const TARGETS: [FuzzTarget; 12] = [
     FuzzTarget { name: "datagram", shape: InputShape::Message, run: fuzz_datagram },
     FuzzTarget { name: "stream", shape: InputShape::FramedMessages, run: fuzz_stream },
     FuzzTarget { name: "state", shape: InputShape::Unstructured, run: fuzz_state },
@@ -63,6 +65,7 @@ pub const TARGETS: [FuzzTarget; 11] = [
     FuzzTarget { name: "filter", shape: InputShape::Unstructured, run: fuzz_filter },
     FuzzTarget { name: "http", shape: InputShape::Unstructured, run: fuzz_http },
     FuzzTarget { name: "counters", shape: InputShape::Unstructured, run: fuzz_counters },
+    FuzzTarget { name: "store", shape: InputShape::Unstructured, run: fuzz_store },
 ];
 
 impl FuzzTarget {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidings_core::internal::{
     Ack, Body, DeathCertificate, Delta, DeltaSpan, DigestEntry, HeartbeatState, Introduction, MessageParts,
-    NameHolder, Sender, SimulatorHooks, Summary,
+    NameHolder, Sender, SimulatorHooks, Summary, TransferSection,
 };
 use tidings_core::{
     Config, Generation, Gossiper, Heartbeat, Identity, Key, Lifetime, Message, MessageCodec, MessageSource,
@@ -51,6 +51,8 @@ pub(crate) struct NodeHarness {
     pub(crate) peer_token: u32,
     /// The latest stream that the node opened. `None` if it has opened none.
     pub(crate) opened_stream: Option<StreamId>,
+    /// The encoding of the last datagram that the node sent about the shared keys.
+    pub(crate) last_store_message: Vec<u8>,
 }
 
 /// A summary of what the node under test has sent since the harness last drained its output.
@@ -83,6 +85,7 @@ impl NodeHarness {
             latest_exchange_ids: BTreeMap::new(),
             peer_token: 0,
             opened_stream: None,
+            last_store_message: Vec::new(),
         };
         harness.node.set(now, [(key("own"), Value::from("mine"))]).expect("one small key");
         // Many small keys let a response fill a datagram up to its limit.
@@ -225,6 +228,8 @@ impl NodeHarness {
                         self.latest_exchange_ids.insert(to, message.exchange());
                     } else if to == PEER_ADDRESS && message.body().health_notice().is_some() {
                         self.peer_token = message.exchange();
+                    } else if let Body::Transfer(TransferSection::Store(message)) = message.body() {
+                        self.last_store_message = message.encode();
                     }
                 }
                 Transmit::Open { stream, .. } => self.opened_stream = Some(stream),

@@ -13,7 +13,7 @@ use tidings_core::{
 use crate::encrypted_datagram::opcode;
 use crate::key_files::{local_keyring, peer_keyring, sealed_peer_keyring};
 use crate::node_harness::{CLUSTER_NAME, ipv4_address, message_from_peer, new_member_delta};
-use crate::{cassandra, counter_pages, encrypted_stream, format};
+use crate::{cassandra, counter_pages, encrypted_stream, format, shared_store};
 
 /// Returns the initial inputs (seed corpus) for the fuzz target `target_name`, each with its file name.
 ///
@@ -29,6 +29,7 @@ pub fn generate_seeds(target_name: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
         "keys" => Ok(keyring_seeds()),
         "cassandra" => Ok(cassandra::seed_corpus()),
         "counters" => Ok(counter_pages::seed_corpus()),
+        "store" => Ok(shared_store::seed_corpus()),
         "state" => Ok(state_file_seeds()),
         // The other targets read formats that are not ours, so their seeds never change.
         _ => Ok(Vec::new()),

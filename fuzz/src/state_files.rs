@@ -86,7 +86,8 @@ fn restart_from_saved_state(name: &NodeName, saved: &SavedState) {
 /// format.
 fn assert_saved_states_round_trip(node: &mut Gossiper, now: Time, name: &NodeName) {
     while let Some(SaveRequest { mark, what: SavePayload::Whole(saved) }) = node.poll_save(0) {
-        let slot = format::encode_state_slot(7, &format::encode_state(name, &saved));
+        let body = format::encode_state(name, &saved);
+        let slot: Vec<_> = format::encode_state_slot(7, body.len(), [body]).flatten().collect();
         let decoded = format::decode_state_slot(&slot).and_then(|(_, content)| format::decode_state(content));
         // The time of the save only matters, and is only stored, if an entry has a TTL.
         let has_expiring_entry = saved.entries.iter().any(|(_, entry)| entry.expires != Moment::NEVER);

@@ -79,7 +79,7 @@ def test_damaged_keys_are_not_taken_for_the_whole_store(new_node, directory, fil
         node.set("size", "9")
         node.set("color", "red")
     [saved_keys] = directory.glob("slot-0/shared-*")
-    for file in saved_keys.glob(files):
+    for file in (saved_keys / "store").glob(files):
         file.write_text("garbage")
     node = new_node()
     for _ in range(2):

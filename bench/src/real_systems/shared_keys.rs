@@ -12,7 +12,6 @@ use crate::tidings_nodes::agent_processes::AgentCluster;
 
 /// The number of watched keys, which are written in turn. Each response to a long-poll lists all of them.
 const WATCHED_KEYS: u32 = 10;
-/// The size at which 2,000 values nearly fill the map.
 const FILLER: &[u8] = &[b'x'; 400];
 
 pub(crate) struct SharedKeys(AgentCluster);

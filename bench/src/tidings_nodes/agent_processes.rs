@@ -1,5 +1,6 @@
 //! Starts real agents on loopback.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::process_usage::ProcessUsage;
 pub(crate) struct AgentCluster {
     processes: Vec<Child>,
     agents: Vec<ReadyAgent>,
-    data_dirs: Vec<TempDir>,
+    data_dirs: BTreeMap<usize, TempDir>,
 }
 
 /// The ways in which the agents of a cluster differ from the default settings.
@@ -78,6 +79,35 @@ impl AgentCluster {
         options: &AgentOptions<'_>,
     ) -> io::Result<usize> {
         let number = self.processes.len();
+        if options.has_data_dir {
+            self.data_dirs.insert(number, TempDir::with_prefix("tidings-bench-")?);
+        }
+        self.processes.push(self.spawn(number, program, cluster_name, options)?);
+        self.agents.push(wait_until_ready(&mut self.processes[number], options)?);
+        Ok(number)
+    }
+
+    /// Starts the [killed](Self::kill) agent at `index` again, with its data directory and new ports.
+    pub(crate) fn restart(
+        &mut self,
+        index: usize,
+        program: &Path,
+        cluster_name: &str,
+        options: &AgentOptions<'_>,
+    ) -> io::Result<()> {
+        self.processes[index].wait()?;
+        self.processes[index] = self.spawn(index, program, cluster_name, options)?;
+        self.agents[index] = wait_until_ready(&mut self.processes[index], options)?;
+        Ok(())
+    }
+
+    fn spawn(
+        &self,
+        number: usize,
+        program: &Path,
+        cluster_name: &str,
+        options: &AgentOptions<'_>,
+    ) -> io::Result<Child> {
         let mut command = tidings_command(program);
         command.args(["agent", "--cluster", cluster_name, "--name", &format!("{cluster_name}-{number}")]);
         command.args(["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
@@ -85,10 +115,8 @@ impl AgentCluster {
         if let Some(seed) = self.agents.first() {
             command.args(["--seed", &seed.gossip]);
         }
-        if options.has_data_dir {
-            let data_dir = TempDir::with_prefix("tidings-bench-")?;
+        if let Some(data_dir) = self.data_dirs.get(&number) {
             command.arg("--data-dir").arg(data_dir.path());
-            self.data_dirs.push(data_dir);
         } else if has_default_data_dir(program)? {
             command.args(["--data-dir", "off"]);
         }
@@ -96,10 +124,7 @@ impl AgentCluster {
             // Passing the key on stdin leaves no file to clean up.
             command.args(["--key-file", "/dev/stdin"]);
         }
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        self.processes.push(child);
-        self.agents.push(wait_until_ready(&mut self.processes[number], options)?);
-        Ok(number)
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
     }
 
     /// Returns the resource usage of the agent at `index`.

@@ -5,6 +5,7 @@ pub(super) mod check_list;
 pub(super) mod confirmed_write;
 pub(super) mod crash_detection;
 pub(super) mod health_query;
+pub(super) mod large_store;
 pub(super) mod message_throughput;
 pub(super) mod shared_write;
 pub(super) mod steady_load;

@@ -16,7 +16,7 @@ use toml_parser::lexer::TokenKind;
 use crate::error::{CliError, ExitKind};
 
 /// The maximum size of a file that a flag or a setting names.
-const MAX_FILE_BYTES: u64 = 16 << 20;
+const MAX_FILE_BYTES: usize = 16 << 20;
 const MAX_TOML_TOKENS: usize = 1_500_000;
 /// The maximum number of `[`, `{` and `.` in a TOML file. Each can open a table, which takes about a kilobyte.
 const MAX_TOML_TABLES: usize = 100_000;
@@ -30,9 +30,14 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Reads `input` to its end, with the same limit as [`read_file`].
 pub fn read_limited(input: impl io::Read) -> io::Result<Vec<u8>> {
+    read_within(input, MAX_FILE_BYTES)
+}
+
+/// Reads `input` to its end, or fails beyond `max_bytes`.
+pub fn read_within(input: impl io::Read, max_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if input.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
-        let message = format!("the file is larger than the limit of {} MiB", MAX_FILE_BYTES >> 20);
+    if input.take(max_bytes as u64 + 1).read_to_end(&mut bytes)? > max_bytes {
+        let message = format!("the file is larger than the limit of {} MiB", max_bytes >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)

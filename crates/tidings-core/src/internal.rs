@@ -23,4 +23,5 @@ pub use crate::wire::message::{
 };
 pub use crate::wire::padding::padding_to;
 pub use crate::wire::reader_writer::{Reader, Writer};
+pub use crate::wire::store_message::{StoreMessage, read_shared_entries, write_shared_entries};
 pub use crate::wire::transfer_section::{TransferRequest, TransferSection};

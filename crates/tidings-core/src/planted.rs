@@ -237,6 +237,25 @@ mod enabled {
         IgnoresRumorBudget,
         /// Never removes pending exchanges. Violates B5 (bounded queues).
         LeaksExchanges,
+        /// Leaves tombstones out of the digests of the shared keys. Violates S7 (a ready node has the whole store).
+        DigestOmitsTombstones,
+        /// Forgets the stamp of a shared key's tombstone when compacting it. Violates S2 (records only grow).
+        CompactionLosesStamp,
+        /// Never compares the shared keys with a random peer. Violates L1 (convergence).
+        OmitsPeriodicDigest,
+        /// Takes the first page of a pull for the last. Violates S7 (a ready node has the whole store).
+        PullEndsEarly,
+        /// Becomes ready by pulling from a node that is not. Violates S7 (a ready node has the whole store).
+        ReadyFromAnySource,
+        /// Becomes ready with a saved store that lacks what other holders have. Violates S7 (a ready node has the
+        /// whole store).
+        ReadyWithoutWaiting,
+        /// Takes the cluster for new while its holders are down. Violates S7 (a ready node has the whole store).
+        IgnoresAbsentHolders,
+        /// Confirms a shared write before saving it. Violates S9 (a confirmed write is on two disks).
+        ReceiptBeforeSave,
+        /// Confirms a writer's whole store without pulling it. Violates S9 (a confirmed write is on two disks).
+        ReceiptWithoutPull,
     }
 
     /// Enables `fault` for the current thread, replacing any earlier fault. `None` restores correct

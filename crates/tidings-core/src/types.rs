@@ -13,6 +13,7 @@ pub(crate) mod digest_summary;
 pub(crate) mod key_value;
 pub(crate) mod node_name;
 pub(crate) mod rng;
+pub(crate) mod shared;
 pub(crate) mod snapshot;
 pub(crate) mod state_size;
 pub(crate) mod time;

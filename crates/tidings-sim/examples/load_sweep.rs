@@ -134,7 +134,7 @@ fn write_shared_keys(sim: &mut Simulation, load: Load) -> Vec<Duration> {
             |sim: &Simulation| sim.core(writer).shared_write_state(&record) == SharedWriteState::Confirmed;
         let delay = sim.run_until(60 * SECOND, is_confirmed).expect("the write is confirmed");
         if number == 0 {
-            // The first write makes the cluster choose its keepers.
+            // The first write makes every other node pull the store.
             sim.run(10 * SECOND);
         } else {
             delays.push(delay);

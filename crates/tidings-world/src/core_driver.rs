@@ -57,12 +57,16 @@ impl Simulation {
         }
         let mut core = Gossiper::new(config, identity, rng_seed, time).expect("the configuration is valid");
         core.set_interner(self.node_record_interner.clone());
-        if self.has_shared_keys && !is_legacy {
+        if self.has_shared_keys && (!is_legacy || node.neighbours.is_some()) {
             core.enable_shared_keys(time, Some(node.shared_disk.load()));
+            if let Some(count) = self.max_named_tombstones {
+                core.limit_named_tombstones(count);
+            }
             if let Some(checker) = &mut self.checker {
-                checker.on_shared_boot(node_index, &core);
+                checker.on_shared_boot(node_index, &core, &self.nodes);
             }
         }
+        let node = &mut self.nodes[node_index.0];
         node.core = Some(core);
         node.cached_state_hash.take();
         node.next_timer_at = Moment::NEVER;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::net::SocketAddr;
 
-use tidings_core::{Moment, SharedRecord};
+use tidings_core::Moment;
 
 use crate::host_cpu_scheduler::HostId;
 use crate::port_checks::RunningPortCheck;
@@ -36,7 +36,6 @@ pub(crate) enum SimEvent {
     /// The disk has finished saving records of shared keys.
     SharedSaveCompleted {
         boot_count: u32,
-        records: Vec<SharedRecord>,
     },
     TimerFired {
         boot_count: u32,

@@ -63,6 +63,7 @@ pub struct Simulation {
     pub(crate) keyring: Option<Keyring>,
     pub(crate) accepts_plaintext: bool,
     pub(crate) has_shared_keys: bool,
+    pub(crate) max_named_tombstones: Option<usize>,
     /// The nodes that boot without compression, health notices and shared keys. They do not have to exist yet.
     pub(crate) legacy_nodes: BTreeSet<NodeIndex>,
     /// All datagrams sent since capturing was enabled, or `None` if it is disabled.
@@ -94,6 +95,7 @@ impl Simulation {
             keyring: None,
             accepts_plaintext: false,
             has_shared_keys: false,
+            max_named_tombstones: None,
             legacy_nodes: BTreeSet::new(),
             captured_datagrams: None,
             nodes_to_recheck: None,
@@ -371,8 +373,8 @@ impl Simulation {
             SimEvent::SaveCompleted { boot_count } if self.nodes[node_index.0].boot_count == boot_count => {
                 self.on_save_completed(node_index);
             }
-            SimEvent::SharedSaveCompleted { boot_count, records } => {
-                self.on_shared_save_completed(node_index, boot_count, records);
+            SimEvent::SharedSaveCompleted { boot_count } => {
+                self.on_shared_save_completed(node_index, boot_count);
             }
             SimEvent::TimerFired { boot_count }
                 if self.nodes[node_index.0].boot_count == boot_count

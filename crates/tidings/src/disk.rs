@@ -38,6 +38,7 @@ mod lock;
 pub mod permissions;
 mod preflight_check;
 pub mod secret_file;
+pub(crate) mod state_format;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
@@ -45,13 +46,14 @@ mod vanished_files;
 
 use std::fs::TryLockError;
 use std::io;
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tidings_core::{NodeName, SavedChanges, SavedState};
+use tidings_core::{NodeName, SavedState};
 
 use crate::error::Error;
 pub(crate) use damage_report::DamageReport;
@@ -61,6 +63,7 @@ use file_system::{add_file_name_context, indicates_damaged_file};
 use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
 use lock::DirectoryLock;
 pub(crate) use preflight_check::check_data_dir_usable;
+use state_format::StateFormat;
 use vanished_files::SavedCopy;
 
 pub(crate) const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
@@ -75,15 +78,17 @@ pub(crate) const LOCK_FILE: &str = "lock";
 const CHANGE_SET_OVERHEAD_BYTES: usize = 64;
 /// The start of the name of a subdirectory with shared keys. Eight hexadecimal digits follow it.
 pub(crate) const SHARED_MAP_DIR_PREFIX: &str = "shared-";
+/// The directory within that subdirectory which has the slots and the journal.
+pub(crate) const STORE_FILES_DIR: &str = "store";
 
 pub(crate) fn is_shared_map_dir(name: &str) -> bool {
     let hash = name.strip_prefix(SHARED_MAP_DIR_PREFIX);
     hash.is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// A node's data directory.
+/// A node's data directory, or its subdirectory for shared keys.
 #[derive(Debug)]
-pub(crate) struct Disk {
+pub(crate) struct Disk<S = SavedState> {
     dir: PathBuf,
     files: Box<dyn FileSystem>,
     node_name: NodeName,
@@ -92,6 +97,7 @@ pub(crate) struct Disk {
     own_state: Mutex<Option<SavedCopy>>,
     was_restored: AtomicBool,
     lock: Option<DirectoryLock>,
+    format: PhantomData<fn() -> S>,
 }
 
 /// The position of the next write: which of the two state files (slots) is next, and where the journal ends.
@@ -110,9 +116,9 @@ struct NextWritePosition {
 
 /// The data that the node's previous incarnation left in the data directory.
 #[derive(Debug, Default)]
-pub(crate) struct RecoveredState {
+pub(crate) struct RecoveredState<S = SavedState> {
     /// The saved state, or `None` if neither of the two state files is intact.
-    pub(crate) saved_state: Option<SavedState>,
+    pub(crate) saved_state: Option<S>,
     pub(crate) peers: SavedPeers,
     /// The damage that was found while reading the files.
     pub(crate) damage: DamageReport,
@@ -131,36 +137,35 @@ pub(crate) struct SavedPeers {
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
-struct NewestStateSlot {
+struct NewestStateSlot<S> {
     index: usize,
     snapshot_sequence: u64,
     node_name: NodeName,
-    saved_state: SavedState,
+    saved_state: S,
 }
 
 /// The result of reading both slots, the two files that each hold a copy of the full state.
-struct StateSlotScan {
-    newest: Option<NewestStateSlot>,
+struct StateSlotScan<S> {
+    newest: Option<NewestStateSlot<S>>,
     intact_slot_count: usize,
     damaged_files: Vec<&'static str>,
 }
 
-/// The result of reading one slot (a file that holds the full state). An intact slot has a sequence number,
-/// the owning node's name and the state.
-enum StateSlotContent {
-    Empty,
-    Damaged,
-    Intact(u64, NodeName, SavedState),
+impl<S: StateFormat> RecoveredState<S> {
+    /// Returns whether acknowledged writes may be missing from the state that `disk` has yielded.
+    pub(crate) fn has_lost_writes(&self, disk: &Disk<S>) -> bool {
+        self.saved_state.is_none() && disk.has_been_used() || !self.damage.lost_write_warnings().is_empty()
+    }
 }
 
-impl Disk {
+impl<S: StateFormat> Disk<S> {
     /// Opens and locks the data directory `dir` for the node `name`, creating it if necessary, and recovers
     /// the saved data. A state that was saved under `former_name` is accepted as this node's own.
     pub(crate) fn open(
         dir: &Path,
         name: &NodeName,
         former_name: Option<&NodeName>,
-    ) -> Result<(Self, RecoveredState), Error> {
+    ) -> Result<(Self, RecoveredState<S>), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         file_system::create_dir_durably(dir, fsync::sync_dir).map_err(data_dir_error)?;
         let lock = DirectoryLock::acquire(dir).map_err(|error| match error {
@@ -178,7 +183,7 @@ impl Disk {
         name: &NodeName,
         former_name: Option<&NodeName>,
         lock: Option<DirectoryLock>,
-    ) -> Result<(Self, RecoveredState), Error> {
+    ) -> Result<(Self, RecoveredState<S>), Error> {
         let data_dir_error = |source| Error::DataDir { path: dir.to_owned(), source };
         let disk = Self { files, lock, ..Self::unlocked(dir, name.clone()) };
         let slot_scan = disk.scan_state_slots().map_err(data_dir_error)?;
@@ -202,10 +207,10 @@ impl Disk {
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
     /// either the old state or the new one.
-    pub(crate) fn save(&self, state: &SavedState) -> io::Result<()> {
+    pub(crate) fn save(&self, state: &S) -> io::Result<()> {
         let mut write_position = self.lock_write_position();
-        let body = file_formats::encode_state(&self.node_name, state);
         let sequence = write_position.snapshot_sequence + 1;
+        let mut state_len = 0;
         write_position.journal = None;
         if write_position.has_vanished_files {
             self.lock.as_ref().map_or(Ok(()), DirectoryLock::renew)?;
@@ -216,15 +221,14 @@ impl Disk {
             self.create_missing_files()?;
         }
         for _ in STATE_SLOT_FILES {
-            self.files.write(
-                STATE_SLOT_FILES[write_position.next_state_slot],
-                0,
-                &file_formats::encode_state_slot(sequence, &body),
-            )?;
+            let (body_len, body) = state.encode(&self.node_name);
+            let slot = &mut file_formats::encode_state_slot(sequence, body_len, body);
+            self.files.write_chunks(STATE_SLOT_FILES[write_position.next_state_slot], 0, slot)?;
+            state_len = body_len;
             write_position.next_state_slot = 1 - write_position.next_state_slot;
         }
         write_position.snapshot_sequence = sequence;
-        write_position.journal = Journal::create(&*self.files, sequence, body.len()).ok();
+        write_position.journal = Journal::create(&*self.files, sequence, state_len).ok();
         if std::mem::take(&mut write_position.has_vanished_files) {
             self.was_restored.store(true, Ordering::Relaxed);
         }
@@ -257,25 +261,17 @@ impl Disk {
 
     /// Appends `changes` to the journal, where they are durable once this returns. On failure, the disk holds
     /// either the old state or the new one, and the next save must write the full state.
-    pub(crate) fn save_changes(&self, changes: &SavedChanges) -> io::Result<()> {
+    pub(crate) fn save_changes(&self, changes: &S::Changes) -> io::Result<()> {
         let mut write_position = self.lock_write_position();
         let mut journal = write_position.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
-        journal.append(&*self.files, &file_formats::encode_changes(&self.node_name, changes))?;
+        journal.append(&*self.files, &S::encode_changes(&self.node_name, changes))?;
         write_position.journal = Some(journal);
         Ok(())
     }
 
-    /// Returns the state in `dir` without changing or locking any file. Fails if a write may be missing.
-    pub(crate) fn inspect(dir: &Path, node_name: NodeName) -> io::Result<SavedState> {
-        Self::unlocked(dir, node_name).read_intact_state()
-    }
-
-    /// Like [`inspect`](Self::inspect), for a directory whose node may be running, or may have been interrupted in a
-    /// write. Returns `None` if nothing was ever saved there.
-    pub(crate) fn inspect_completed_writes(
-        dir: &Path,
-        node_name: NodeName,
-    ) -> io::Result<Option<SavedState>> {
+    /// Returns the state in `dir` without changing or locking any file, or `None` if nothing was ever saved there. Its
+    /// node may be running, or may have been interrupted in a write. Fails if a completed write may be missing.
+    pub(crate) fn inspect_completed_writes(dir: &Path, node_name: NodeName) -> io::Result<Option<S>> {
         // A save that runs at the same time can look like damage.
         const MAX_ATTEMPTS: usize = 5;
         let disk = Self::unlocked(dir, node_name);
@@ -311,6 +307,7 @@ impl Disk {
             own_state: Mutex::default(),
             was_restored: AtomicBool::new(false),
             lock: None,
+            format: PhantomData,
         }
     }
 
@@ -321,7 +318,7 @@ impl Disk {
             .any(|file| self.files.len(file).is_ok_and(|len| len > 0))
     }
 
-    fn read_intact_state(&self) -> io::Result<SavedState> {
+    fn read_intact_state(&self) -> io::Result<S> {
         let damage_error = |message| io::Error::new(io::ErrorKind::InvalidData, message);
         let newest = self
             .scan_state_slots()?
@@ -415,26 +412,41 @@ impl Disk {
 
     /// Reads both state files (slots) without modifying them. Fails if one slot is unreadable and the other
     /// is not intact, because the unreadable slot may hold the state.
-    fn scan_state_slots(&self) -> io::Result<StateSlotScan> {
+    fn scan_state_slots(&self) -> io::Result<StateSlotScan<S>> {
         let mut slot_scan = StateSlotScan { newest: None, intact_slot_count: 0, damaged_files: Vec::new() };
         let mut read_error = None;
-        for (slot_index, file) in STATE_SLOT_FILES.into_iter().enumerate() {
-            match self.read_state_slot(file) {
-                Ok(StateSlotContent::Intact(sequence, owner, saved)) => {
-                    slot_scan.intact_slot_count += 1;
-                    if slot_scan.newest.as_ref().is_none_or(|newest| sequence >= newest.snapshot_sequence) {
-                        slot_scan.newest = Some(NewestStateSlot {
-                            index: slot_index,
-                            snapshot_sequence: sequence,
-                            node_name: owner,
-                            saved_state: saved,
-                        });
-                    }
+        let mut newest_checksum = 0;
+        for (index, file) in STATE_SLOT_FILES.into_iter().enumerate() {
+            let bytes = self.files.read(file).unwrap_or_else(|error| {
+                read_error = Some(add_file_name_context(file)(error));
+                None
+            });
+            let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { continue };
+            let Some((snapshot_sequence, body)) = file_formats::decode_state_slot(&bytes) else {
+                slot_scan.damaged_files.push(file);
+                continue;
+            };
+            let checksum = crc32fast::hash(body);
+            // The slots are normally equal, and decoding a large state takes time.
+            if let Some(newest) = &mut slot_scan.newest
+                && (newest.snapshot_sequence, newest_checksum) == (snapshot_sequence, checksum)
+            {
+                newest.index = index;
+            } else if let Some((node_name, saved_state)) = S::decode(body) {
+                if slot_scan
+                    .newest
+                    .as_ref()
+                    .is_none_or(|newest| snapshot_sequence >= newest.snapshot_sequence)
+                {
+                    slot_scan.newest =
+                        Some(NewestStateSlot { index, snapshot_sequence, node_name, saved_state });
+                    newest_checksum = checksum;
                 }
-                Ok(StateSlotContent::Empty) => {}
-                Ok(StateSlotContent::Damaged) => slot_scan.damaged_files.push(file),
-                Err(error) => read_error = Some(add_file_name_context(file)(error)),
+            } else {
+                slot_scan.damaged_files.push(file);
+                continue;
             }
+            slot_scan.intact_slot_count += 1;
         }
         match read_error {
             Some(error) if slot_scan.newest.is_none() => Err(error),
@@ -444,11 +456,7 @@ impl Disk {
 
     /// Returns the newest intact state with the journal's changes applied. If neither state file is intact,
     /// moves the damaged files aside and returns `None`.
-    fn recover_state(
-        &self,
-        slot_scan: StateSlotScan,
-        damage: &mut DamageReport,
-    ) -> io::Result<Option<SavedState>> {
+    fn recover_state(&self, slot_scan: StateSlotScan<S>, damage: &mut DamageReport) -> io::Result<Option<S>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
         let Some(NewestStateSlot {
@@ -511,18 +519,6 @@ impl Disk {
             }
             Err(error) => Err(add_file_name_context(JOURNAL_FILE)(error)),
         }
-    }
-
-    fn read_state_slot(&self, file: &str) -> io::Result<StateSlotContent> {
-        let bytes = self.files.read(file)?.unwrap_or_default();
-        if bytes.is_empty() {
-            return Ok(StateSlotContent::Empty);
-        }
-        let intact = file_formats::decode_state_slot(&bytes).and_then(|(sequence, body)| {
-            let (owner, saved) = file_formats::decode_state(body)?;
-            Some(StateSlotContent::Intact(sequence, owner, saved))
-        });
-        Ok(intact.unwrap_or(StateSlotContent::Damaged))
     }
 
     /// Creates the two state files (slots) and the journal if they are missing, so that no later save needs

@@ -416,6 +416,10 @@ impl Driver {
         self.save_peers_and_check_seeds_if_due();
         self.log_contested_names();
         self.replies.unresponsive_node_waiters.notify_if_any_node_unresponsive(&self.core, now.moment);
+        // During a large merge, the next timer is always due. The tasks that this one has woken must run in between.
+        if self.core.poll_timeout() <= self.clock.now().moment {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Returns whether the node has left, failed to start, or lost a name conflict. As a side effect,

@@ -38,9 +38,10 @@ pub mod net {
     pub use crate::net::{address_argument, bind_tcp, bind_udp, has_address, is_local_ip, source_address};
 }
 
-/// Further reads of the [shared keys](crate::shared), and of their files.
+/// Further reads and writes of the [shared keys](crate::shared), and of their files.
 pub mod shared {
     pub use crate::shared::node_methods::saved_map;
+    pub use crate::shared::packed_keys::{PackedKeys, import_packed};
     pub use crate::shared::scope::SharedScope;
     pub use crate::shared::scoped_reads::{is_own_index, list_scope, peek, peek_index, scope_changed};
     pub use crate::shared::store::{SavedMap, read_saved_records};

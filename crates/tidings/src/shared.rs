@@ -1,4 +1,4 @@
-//! Shared keys: a small map that any node may write, and that outlives its writers.
+//! Shared keys: a map that any node may write, and that outlives its writers.
 //!
 //! Use it for configuration, such as feature flags. Reads are local and may be stale, and **of two concurrent
 //! writes to one key, one silently loses**. There are no locks, conditional writes or times to live.
@@ -25,6 +25,8 @@ pub(crate) mod driver_io;
 mod handover;
 pub(crate) mod link;
 pub(crate) mod node_methods;
+pub(crate) mod packed_keys;
+mod previous_files;
 pub(crate) mod reader;
 pub(crate) mod scope;
 pub(crate) mod scoped_reads;
@@ -32,23 +34,22 @@ pub(crate) mod store;
 pub(crate) mod unheard_seed;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
+mod writing;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{Gossiper, SharedWriteState, Time, Value};
+use tidings_core::{Gossiper, SharedStore, SharedWriteId, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
-use tokio::sync::watch;
 
-use self::link::{WriteFn, WriteResult};
 pub use self::reader::SharedReader;
+use self::reader::SharedSnapshot;
 pub use self::scope::SharedListing;
 use self::scope::SharedScope;
 use self::scoped_reads::{list_scope, scope_changed};
 use self::watchers::Subscription;
-use crate::driver::Command;
+use self::writing::WriteRequest;
 use crate::error::Error;
 use crate::node::Node;
 use crate::readers::snapshot::SnapshotReader;
@@ -70,10 +71,9 @@ pub struct SharedKeys {
 /// A write that has taken effect on this node, and is on its disk if it has one.
 #[derive(Debug, Clone)]
 pub struct SharedWrite {
-    keys: SharedKeys,
+    keys: Arc<SharedKeys>,
     record: Option<SharedRecord>,
-    /// Whether the record was already in the map, so that this process may not have followed its confirmation.
-    is_earlier_write: bool,
+    id: SharedWriteId,
 }
 
 /// Follows the shared keys under a prefix. See [`SharedKeys::watch`].
@@ -93,7 +93,7 @@ impl SharedKeys {
     /// this node.
     ///
     /// # Errors
-    /// Fails with [`Error::Shared`] if the name or the value is invalid, the map is full, or the disk fails.
+    /// Fails with [`Error::Shared`] if the name or the value is invalid, the store is full, or the disk fails.
     ///
     /// # Cancel safety
     /// A cancelled write may still take effect. A write waits for as long as its own save hangs.
@@ -114,24 +114,22 @@ impl SharedKeys {
     /// Sets several keys, each given by its name, value and [flags](SharedRecord::flags). Returns a write for each name.
     ///
     /// This node saves and applies all of them in one step, or none, even if the call is cancelled. That is no
-    /// transaction: other nodes can see a change of more than 64 KiB in pieces, and each key can lose to another write.
+    /// transaction: a node that is catching up can see the change in pieces, and each key can lose to another write.
     ///
     /// # Errors
     /// Fails like [`set`](Self::set) if any key is invalid, or if the keys together do not fit.
     pub async fn set_all(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
-        let records = self.apply(move |core, now| core.write_shared_batch(now, to_writes(&keys))).await?;
-        Ok(records.into_iter().map(|record| self.new_write(Some(record))).collect())
+        self.apply(WriteRequest::Set { keys, is_import: false }).await
     }
 
     /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works if the node waits only because a
     /// seed is silent, or because the only saved keys are damaged. It ends that wait, and the imported values replace
     /// any that turn up later.
     pub async fn import(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
-        let records = self.apply(move |core, now| core.import_shared(now, to_writes(&keys))).await?;
-        Ok(records.into_iter().map(|record| self.new_write(Some(record))).collect())
+        self.apply(WriteRequest::Set { keys, is_import: true }).await
     }
 
-    /// Deletes the shared key `name`, also if the map is full. Its name goes on counting towards the limit.
+    /// Deletes the shared key `name`, also if the store is full.
     ///
     /// If this node has never seen the name, the write has no [record](SharedWrite::record). A key of that name that
     /// is still on its way from another node then stays.
@@ -140,21 +138,20 @@ impl SharedKeys {
     }
 
     /// Deletes the keys whose names begin with `prefix`, in one step like [`set_all`](Self::set_all). The result
-    /// includes earlier deletions, because they may not be confirmed yet.
+    /// includes recent earlier deletions, because they may not be confirmed yet.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
-        let owned_prefix = prefix.to_owned();
-        let written = self.apply(move |core, now| core.delete_shared_prefix(now, &owned_prefix)).await?;
-        let prefix = prefix.to_owned();
-        let read_tombstones = move |core: &Gossiper| {
-            core.shared_records(&prefix).filter(|record| record.is_deleted()).cloned().collect()
+        let mut writes = self.apply(WriteRequest::DeletePrefix(prefix.to_owned())).await?;
+        let store = self.ready_store().await?;
+        let is_earlier_deletion = |record: &&SharedRecord| {
+            record.is_deleted() && writes.binary_search_by(|write| write.record().cmp(&Some(record))).is_err()
         };
-        let mut tombstones: BTreeSet<_> = self.read(read_tombstones).await?;
-        tombstones.extend(written.iter().cloned());
-        let to_write = |record| {
-            let is_earlier_write = written.binary_search(&record).is_err();
-            SharedWrite { is_earlier_write, ..self.new_write(Some(record)) }
-        };
-        Ok(tombstones.into_iter().map(to_write).collect())
+        let earlier: Vec<_> = store.records(prefix).filter(is_earlier_deletion).cloned().collect();
+        if !earlier.is_empty() {
+            let id = self.node.run_in_driver(|driver, now| driver.core.confirm_shared_store(now)).await??;
+            writes.extend(self.new_writes(earlier, id));
+            writes.sort_by(|one, other| one.record.cmp(&other.record));
+        }
+        Ok(writes)
     }
 
     /// Returns the shared key `name`, or `None` if it does not exist.
@@ -168,18 +165,17 @@ impl SharedKeys {
         list_scope(self, SharedScope::Prefix(prefix.to_owned())).await
     }
 
-    /// Lists keys at once, even if the node is not ready. Returns `None` unless the node has a map that is complete,
+    /// Lists keys at once, even if the node is not ready. Returns `None` unless the node has a store that is complete,
     /// or was when it was saved. This lets a program start with its last configuration while the cluster is away.
     pub async fn list_last_known(&self, prefix: &str) -> Result<Option<SharedListing>, Error> {
-        let scope = SharedScope::Prefix(prefix.to_owned());
-        let read = move |core: &Gossiper| core.shared_status()?.is_holder.then(|| scope.read(core));
-        self.node.inspect_state(move |view| read(view.core)).await
+        let is_holder = self.status().await?.is_holder;
+        let store = self.snapshot()?.store;
+        Ok(is_holder.then(|| SharedScope::Prefix(prefix.to_owned()).read(&store)))
     }
 
     /// Returns a reader that any thread can use without `await`, for example once per request.
     pub fn reader(&self) -> Result<SharedReader, Error> {
-        let snapshots = self.node.shared_link()?.snapshots.clone();
-        Ok(SharedReader(SnapshotReader::new(snapshots, self.node.runtime().clone())))
+        self.snapshots().map(SharedReader)
     }
 
     /// Merges the keys that another node of this cluster has saved in `data_dir`, and returns their number, including
@@ -193,17 +189,16 @@ impl SharedKeys {
     pub async fn merge_saved(&self, data_dir: impl Into<PathBuf>) -> Result<usize, Error> {
         let data_dir = data_dir.into();
         let cluster = self.node.cluster().to_owned();
-        let read = move || store::read_records_of_other_node(&data_dir, &cluster);
-        let read_result = self.node.runtime().run(async { tokio::task::spawn_blocking(read).await }).await?;
-        let records = read_result.map_err(|_| Error::Stopped)??;
-        let count = records.len();
-        self.node
-            .run_in_driver(move |driver, now| {
-                driver.core.merge_saved_shared(now, &records);
-                // The caller may use a synchronous reader next.
-                driver.shared_keys.flush(&mut driver.core);
-            })
-            .await?;
+        let own = self.snapshot()?.store;
+        let read = move || {
+            let saved = store::read_store_of_other_node(&data_dir, &cluster)?;
+            // Even an entry that changes nothing tells the node that it has a saved store.
+            let news = saved.entries().filter(|entry| !own.covers(entry)).chain(saved.entries().take(1));
+            Ok::<_, Error>((news.collect(), saved.entries().count()))
+        };
+        let (entries, count) = self.run_blocking(read).await??;
+        self.node.run_in_driver(move |driver, now| driver.core.merge_saved_shared(now, entries)).await?;
+        self.wait_for(|core| (!core.is_merging_shared()).then_some(())).await?;
         Ok(count)
     }
 
@@ -215,7 +210,7 @@ impl SharedKeys {
 
     /// Waits until the node has the cluster's shared keys.
     pub async fn ready(&self) -> Result<(), Error> {
-        self.wait_for(|core| core.check_shared_ready().ok()).await
+        self.snapshots()?.wait_for(|snapshot| snapshot.readiness.is_ok()).await.map(drop)
     }
 
     /// Waits until the [index](SharedListing::index) of `prefix` differs from `index`.
@@ -225,14 +220,11 @@ impl SharedKeys {
 
     /// Waits until this node has the write of `name` with the given [`stamp`](SharedRecord::stamp), or a later one.
     pub async fn wait_for_stamp(&self, name: &str, stamp: u64) -> Result<(), Error> {
-        let name = name.to_owned();
-        self.wait_in(&SharedScope::Key(name.clone()), move |core| {
-            (core.shared_record(&name).map_or(0, SharedRecord::stamp) >= stamp).then_some(())
-        })
-        .await
+        self.wait_in(&SharedScope::Key(name.to_owned()), |store| store.stamp(name).unwrap_or(0) >= stamp)
+            .await
     }
 
-    /// Returns the node's readiness, the keepers and the size of the map.
+    /// Returns the node's readiness, its unconfirmed writes and the size of the store.
     pub async fn status(&self) -> Result<SharedStatus, Error> {
         Ok(self.node.inspect_state(|view| view.core.shared_status()).await?.ok_or(SharedError::Disabled)?)
     }
@@ -244,52 +236,45 @@ impl SharedKeys {
     }
 
     async fn write(&self, name: &str, value: Option<Value>, flags: u64) -> Result<SharedWrite, Error> {
-        let name = name.to_owned();
-        let write = move |core: &mut Gossiper, now| {
-            core.write_shared_batch(now, [(name.as_str(), value.as_deref(), flags)])
+        let request = match value {
+            Some(value) => {
+                WriteRequest::Set { keys: vec![(name.to_owned(), value, flags)], is_import: false }
+            }
+            None => WriteRequest::Delete(name.to_owned()),
         };
-        Ok(self.new_write(self.apply(write).await?.pop()))
+        let nothing =
+            || SharedWrite { keys: Arc::new(self.clone()), record: None, id: SharedWriteId::default() };
+        Ok(self.apply(request).await?.pop().unwrap_or_else(nothing))
     }
 
-    /// Runs `write` as one command of the driver, and waits until its records are saved.
-    async fn apply(
+    fn new_writes(
         &self,
-        write: impl Fn(&mut Gossiper, Time) -> WriteResult + Send + Sync + 'static,
-    ) -> Result<Vec<SharedRecord>, Error> {
-        let write: WriteFn = Arc::new(write);
-        let build_command = |reply| {
-            let write = Arc::clone(&write);
-            Command::run(move |driver, now| write(&mut driver.core, now), reply)
-        };
-        let records = self.once_ready(|| self.node.call_driver(build_command)).await?;
-        self.wait_while(&records, SharedWriteState::Saving).await?;
-        Ok(records)
+        records: impl IntoIterator<Item = SharedRecord>,
+        id: SharedWriteId,
+    ) -> Vec<SharedWrite> {
+        let keys = Arc::new(self.clone());
+        let to_write = |record| SharedWrite { keys: Arc::clone(&keys), record: Some(record), id };
+        records.into_iter().map(to_write).collect()
     }
 
-    fn new_write(&self, record: Option<SharedRecord>) -> SharedWrite {
-        SharedWrite { keys: self.clone(), record, is_earlier_write: false }
-    }
-
-    /// Waits until none of `records` is in `state`. Fails if one could not be saved.
-    async fn wait_while(&self, records: &[SharedRecord], state: SharedWriteState) -> Result<(), Error> {
-        let records = Arc::<[_]>::from(records);
-        let check = move |core: &Gossiper| {
-            let is_any_in = |state| records.iter().any(|record| core.shared_write_state(record) == state);
-            (!is_any_in(state)).then(|| is_any_in(SharedWriteState::Failed))
-        };
-        let has_failed = self.wait_for(check).await?;
-        if has_failed { Err(SharedError::Disk.into()) } else { Ok(()) }
-    }
-
-    async fn read<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        read: impl Fn(&Gossiper) -> T + Clone + Send + Sync + 'static,
+        work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let attempt = || {
-            let read = read.clone();
-            self.node.inspect_state(move |view| view.core.check_shared_ready().map(|()| read(view.core)))
-        };
-        self.once_ready(attempt).await
+        let result = self.node.runtime().run(async { tokio::task::spawn_blocking(work).await }).await?;
+        result.map_err(|_| Error::Stopped)
+    }
+
+    fn snapshots(&self) -> Result<SnapshotReader<SharedSnapshot>, Error> {
+        Ok(SnapshotReader::new(self.node.shared_link()?.snapshots.clone(), self.node.runtime().clone()))
+    }
+
+    fn snapshot(&self) -> Result<SharedSnapshot, Error> {
+        self.snapshots()?.current()
+    }
+
+    async fn ready_store(&self) -> Result<SharedStore, Error> {
+        self.once_ready(|| async { Ok(self.snapshot()?.into_ready_store()) }).await
     }
 
     /// Makes an attempt, and a second one if the first found that the node was not ready.
@@ -305,7 +290,8 @@ impl SharedKeys {
                 | SharedError::Overgrown,
             ) => {}
             Err(SharedError::Founding) => {
-                self.wait_for(|core| (core.check_shared_ready() != Err(SharedError::Founding)).then_some(()))
+                self.snapshots()?
+                    .wait_for(|snapshot| snapshot.readiness != Err(SharedError::Founding))
                     .await?;
             }
             result => return Ok(result?),
@@ -322,24 +308,7 @@ impl SharedKeys {
         &self,
         check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        self.wait_on(&mut self.node.shared_link()?.progress.clone(), check).await
-    }
-
-    /// Like [`wait_for`](Self::wait_for), for a `check` that depends only on the keys in `scope`.
-    async fn wait_in<T: Send + 'static>(
-        &self,
-        scope: &SharedScope,
-        check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
-    ) -> Result<T, Error> {
-        let mut subscription = Subscription::new(&self.node.shared_link()?.watchers, scope)?;
-        self.wait_on(&mut subscription.changes, check).await
-    }
-
-    async fn wait_on<T: Send + 'static>(
-        &self,
-        changes: &mut watch::Receiver<()>,
-        check: impl Fn(&Gossiper) -> Option<T> + Clone + Send + 'static,
-    ) -> Result<T, Error> {
+        let mut changes = self.node.shared_link()?.snapshots.clone();
         loop {
             changes.mark_unchanged();
             let check = check.clone();
@@ -349,10 +318,15 @@ impl SharedKeys {
             changes.changed().await.map_err(|_| Error::Stopped)?;
         }
     }
-}
 
-fn to_writes(keys: &[(String, Value, u64)]) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
-    keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags))
+    /// Waits until the store passes a `check` that depends only on the keys in `scope`.
+    async fn wait_in(&self, scope: &SharedScope, check: impl Fn(&SharedStore) -> bool) -> Result<(), Error> {
+        let mut subscription = Subscription::new(&self.node.shared_link()?.watchers, scope)?;
+        while !check(&self.snapshot()?.store) {
+            subscription.changes.changed().await.map_err(|_| Error::Stopped)?;
+        }
+        Ok(())
+    }
 }
 
 impl SharedWrite {
@@ -367,11 +341,12 @@ impl SharedWrite {
     /// That never happens while the node is alone or cut off, so use a timeout. Cancelling does not undo the write.
     /// A deletion without a [record](Self::record) has nothing to confirm, and returns at once.
     pub async fn confirmed(&self) -> Result<(), Error> {
-        let Some(record) = self.record.clone() else { return Ok(()) };
-        if self.is_earlier_write {
-            return self.keys.wait_for(move |core| core.is_shared_record_kept(&record).then_some(())).await;
+        // A caller may check each of the many writes of one batch.
+        let is_confirmed = self.keys.node.shared_link()?.snapshots.borrow().last_confirmed >= self.id;
+        if !is_confirmed {
+            self.keys.snapshots()?.wait_for(|snapshot| snapshot.last_confirmed >= self.id).await?;
         }
-        self.keys.wait_while(&[record], SharedWriteState::Unconfirmed).await
+        Ok(())
     }
 
     /// Waits until this write is [confirmed](Self::confirmed), or until no other live node takes part in the shared
@@ -396,10 +371,9 @@ impl SharedWatch {
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<SharedListing> {
         self.keys.changed(&self.prefix, self.index).await.ok()?;
-        let scope = SharedScope::Prefix(self.prefix.clone());
-        let read_if_ready =
-            move |core: &Gossiper| core.check_shared_ready().is_ok().then(|| scope.read(core));
-        let listing = self.keys.wait_for(read_if_ready).await.ok()?;
+        let mut snapshots = self.keys.snapshots().ok()?;
+        let snapshot = snapshots.wait_for(|snapshot| snapshot.readiness.is_ok()).await.ok()?;
+        let listing = SharedScope::Prefix(self.prefix.clone()).read(&snapshot.store);
         self.index = listing.index;
         Some(listing)
     }

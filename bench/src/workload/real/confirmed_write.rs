@@ -22,8 +22,8 @@ use crate::statistics::SortedMeasurements;
 use crate::tidings_nodes::agent_processes::{AgentCluster, AgentOptions};
 use crate::workload::{BenchContext, Workload};
 
-/// Each client sends its next write as soon as the last one is confirmed. The agents have data directories, so a
-/// confirmed write is on two disks. etcd has three members. Consul does less, because it is a single server.
+/// Each client sends its next write as soon as the last one is confirmed. Three agents have data directories, so a
+/// confirmed write is on two disks, whereas 24 have none. etcd has three members. Consul does less, because it is a single server.
 pub(crate) const WORKLOAD: Workload = Workload { name: "real-confirm", run };
 
 #[derive(Clone, Copy)]
@@ -31,7 +31,10 @@ struct Case {
     nodes: usize,
     bytes: usize,
     clients: usize,
+    has_data_dirs: bool,
     peer: System,
+    /// The goal, as a multiple of the peer's time.
+    goal: f64,
 }
 
 struct WrittenStore {
@@ -49,17 +52,24 @@ struct PutClient {
 }
 
 fn run(bench: &BenchContext<'_>) -> Vec<Row> {
-    let small = Case { nodes: 3, bytes: PAYLOAD.len(), clients: 1, peer: System::Consul };
+    let small = Case {
+        nodes: 3,
+        bytes: PAYLOAD.len(),
+        clients: 1,
+        has_data_dirs: true,
+        peer: System::Consul,
+        goal: 0.5,
+    };
     let cases = [
-        Case { bytes: 2_000, ..small },
+        Case { bytes: 2_000, goal: 1.0, ..small },
         Case { clients: 16, ..small },
-        Case { nodes: bench.full_or_quick(24, 4), peer: System::Etcd, ..small },
+        Case { nodes: bench.full_or_quick(24, 4), has_data_dirs: false, peer: System::Etcd, ..small },
     ];
     cases.into_iter().flat_map(|case| block_on(compare(bench, case))).collect()
 }
 
 async fn compare(bench: &BenchContext<'_>, case: Case) -> Vec<Row> {
-    let Case { nodes, bytes, clients, peer } = case;
+    let Case { nodes, bytes, clients, peer, goal, .. } = case;
     bench.report_progress(&format!("real-confirm, {nodes} nodes, {bytes} bytes, {clients} clients"));
     let mut stores = Comparison::start(bench, &[peer], async |system, program| {
         WrittenStore::start(system, program, case).await
@@ -70,7 +80,8 @@ async fn compare(bench: &BenchContext<'_>, case: Case) -> Vec<Row> {
     for _ in 0..bench.full_or_quick(5, 1) {
         stores.take_turns(async |store| store.measure(duration).await).await;
     }
-    let median = Metric::new("real-confirm/median", "ms", BetterDirection::Less).with_goal(15.0);
+    let median =
+        Metric::new("real-confirm/median", "ms", BetterDirection::Less).with_relative_goal(peer, goal);
     let p99 = Metric::new("real-confirm/p99", "ms", BetterDirection::Less);
     let mut rows = Vec::new();
     for (metric, percent) in [(median, 50), (p99, 99)] {
@@ -94,12 +105,12 @@ impl WrittenStore {
             let clients = connect(server.address, "/v1/kv", case).await?;
             (Box::new(server), clients)
         } else {
-            let options = AgentOptions { has_data_dir: true, ..AgentOptions::default() };
+            let options = AgentOptions { has_data_dir: case.has_data_dirs, ..AgentOptions::default() };
             let cluster = AgentCluster::start(program, "bench", case.nodes, &options)?;
             let clients = connect(cluster.agents()[0].api, "/v1/shared", case).await?;
             (Box::new(cluster), clients)
         };
-        // The first write makes the agents choose their keepers.
+        // The first write makes every other agent pull the store.
         wait_for("the first write", clients[0].write(0)).await?;
         Ok(Self { _servers: servers, clients, runs: Vec::new() })
     }

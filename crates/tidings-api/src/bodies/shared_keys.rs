@@ -12,6 +12,9 @@ use crate::timestamps::format_timestamp;
 /// that had keys and then gets this index knows that they were lost.
 pub const UNWRITTEN_INDEX: u64 = 1;
 
+/// The maximum size of an import. It allows for a full store whose values are in base64.
+pub const MAX_IMPORT_BYTES: usize = 128 << 20;
+
 /// A key that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SharedKeyBody {
@@ -116,20 +119,26 @@ pub struct SharedStatusBody {
     pub waiting_for: Vec<String>,
     /// A number that changes whenever a shared key does.
     pub index: u64,
-    /// The nodes that publish a complete copy.
+    /// Up to three nodes that have the whole store and can save it.
     pub keepers: Vec<String>,
-    /// How many more keepers the live nodes should provide.
+    /// How many more such nodes the live nodes should provide.
     pub missing_copies: usize,
-    /// The number of keys whose last write at this node no other node has confirmed.
+    /// The number of this node's writes that no other node has confirmed, but at most one for each name.
     pub unconfirmed_writes: usize,
-    /// The number of names, including deleted ones.
+    /// The number of keys that exist.
     pub keys: usize,
     /// The limit on `keys`.
     pub max_keys: usize,
-    /// The size of the names and values, with their metadata.
+    /// The length of their names and values.
     pub bytes: usize,
     /// The limit on `bytes`.
     pub max_bytes: usize,
+    /// The number of names that the store has ever had, including deleted ones.
+    #[serde(default)]
+    pub names: usize,
+    /// The limit on `names`.
+    #[serde(default)]
+    pub max_names: usize,
     /// Whether the `shared_writes` setting lets this agent accept writes.
     pub writable: bool,
 }
@@ -148,17 +157,15 @@ impl From<&SharedRecord> for SharedKeyBody {
     }
 }
 
-impl SharedImportBody {
-    /// Returns the name, value and flags of each key, or describes the first invalid one.
-    pub fn decode(&self) -> Result<Vec<(String, Value, u64)>, String> {
-        let decode_key = |ImportedKeyBody { key, value, flags }: &ImportedKeyBody| {
-            let value = value.as_ref().and_then(|value| value.to_bytes().ok());
-            let value = value
-                .ok_or_else(|| format!("{key:?} needs a string in `value`, or base64 in `value_base64`"))?;
-            SharedRecord::validate(key, &value).map_err(|error| format!("{key:?}: {error}"))?;
-            Ok((key.clone(), value.into(), *flags))
-        };
-        self.keys.iter().map(decode_key).collect()
+impl ImportedKeyBody {
+    /// Returns the value, or describes why the key cannot be written.
+    pub fn decode_value(&self) -> Result<Vec<u8>, String> {
+        let Self { key, value, .. } = self;
+        let value = value.as_ref().and_then(|value| value.to_bytes().ok());
+        let value =
+            value.ok_or_else(|| format!("{key:?} needs a string in `value`, or base64 in `value_base64`"))?;
+        SharedRecord::validate(key, &value).map_err(|error| format!("{key:?}: {error}"))?;
+        Ok(value)
     }
 }
 
@@ -180,6 +187,8 @@ impl SharedStatusBody {
             max_keys: status.limit.keys,
             bytes: status.size.bytes,
             max_bytes: status.limit.bytes,
+            names: status.names,
+            max_names: status.max_names,
             writable,
         }
     }

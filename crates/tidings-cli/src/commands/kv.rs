@@ -160,7 +160,7 @@ pub fn run_set(
     write_args: &WriteArgs,
     client_args: &ClientArgs,
 ) -> Result<(), CliError> {
-    let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
+    let value = if value == "-" { read_value_from_stdin(Value::MAX_LEN)? } else { value.into_bytes() };
     let path = write_request_path(write_args, key, lifetime);
     let expected_etag = if lifetime.if_absent { Some(ETag(ABSENT_REVISION)) } else { write_args.if_version };
     let client = new_client_for_write(write_args, client_args)?;
@@ -214,9 +214,9 @@ fn write_request_path(write_args: &WriteArgs, key: &str, lifetime: &KeyLifetimeA
 
 /// Reads a value from stdin. Fails if the input is longer than [`Value::MAX_LEN`], and warns if it is empty,
 /// which is what a failed command in a pipeline delivers.
-pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
+pub(crate) fn read_value_from_stdin(max_len: usize) -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
-    let max_bytes = u64::try_from(Value::MAX_LEN).unwrap_or(u64::MAX);
+    let max_bytes = u64::try_from(max_len).unwrap_or(u64::MAX);
     io::stdin().lock().take(max_bytes.saturating_add(1)).read_to_end(&mut value).map_err(|error| {
         CliError::new(
             ExitKind::Failed,
@@ -227,7 +227,7 @@ pub(crate) fn read_value_from_stdin() -> Result<Vec<u8>, CliError> {
     if value.is_empty() {
         print_warning("stdin is empty, so an empty value is sent: check the command or file that feeds it");
     }
-    if value.len() <= Value::MAX_LEN {
+    if value.len() <= max_len {
         return Ok(value);
     }
     Err(CliError::new(

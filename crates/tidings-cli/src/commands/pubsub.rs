@@ -127,7 +127,7 @@ pub fn run_publish(args: PublishArgs) -> Result<(), CliError> {
     if !lines {
         let message = match message {
             Some(message) if message != "-" => message.into_bytes(),
-            _ => read_value_from_stdin()?,
+            _ => read_value_from_stdin(Value::MAX_LEN)?,
         };
         let receipt = client.post_bytes(&topic_url_path(&topic), &message)?;
         ReceiptWarnings::default().print_new(&receipt)?;
@@ -312,7 +312,7 @@ fn answer_query_with_command(
 /// Runs `tidings query`, which sends a query to the subscribers of a topic and prints their answers.
 pub fn run_query(args: QueryArgs) -> Result<(), CliError> {
     let QueryArgs { topic, message, wait, client_args } = args;
-    let payload = if message == "-" { read_value_from_stdin()? } else { message.into_bytes() };
+    let payload = if message == "-" { read_value_from_stdin(Value::MAX_LEN)? } else { message.into_bytes() };
     let client = new_client(&client_args)?.with_timeout(REQUEST_TIMEOUT.saturating_add(wait));
     let wait = humantime::format_duration(wait).to_string();
     let body = client

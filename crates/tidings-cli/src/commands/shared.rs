@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tidings::shared::SharedRecord;
 use tidings_api::bodies::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
@@ -92,7 +93,11 @@ pub fn run(command: SharedCommand) -> Result<(), CliError> {
     match command {
         SharedCommand::Set { key, value, args } => {
             warn_if_value_names_file(&key, &value);
-            let value = if value == "-" { read_value_from_stdin()? } else { value.into_bytes() };
+            let value = if value == "-" {
+                read_value_from_stdin(SharedRecord::MAX_VALUE_LEN)?
+            } else {
+                value.into_bytes()
+            };
             args.report("set", args.client()?.put(&write_path(&key, args.wait), &value, None))
         }
         SharedCommand::Delete { key, args } => {

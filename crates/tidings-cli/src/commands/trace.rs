@@ -41,7 +41,7 @@ const ROWS_WHEN_TRUNCATED: usize = 10;
 pub fn run(args: TraceArgs) -> Result<(), CliError> {
     let TraceArgs { key, value, wait, client_args } = args;
     let (content, rewrite_param) = match value {
-        Some(value) if value == "-" => (read_value_from_stdin()?, ""),
+        Some(value) if value == "-" => (read_value_from_stdin(tidings::Value::MAX_LEN)?, ""),
         Some(value) => (value.into_bytes(), ""),
         None => (Vec::new(), "&again=true"),
     };

@@ -100,7 +100,7 @@ impl Gossiper {
             Body::HealthNotice(_) => self.receive_ack2(received, &DeltaBatch::default()),
             Body::Transfer(section) => {
                 self.receive_ack2(received, &DeltaBatch::default());
-                self.receive_transfer_report(received, &section);
+                self.receive_transfer_report(received, section);
             }
             Body::Piece(piece) => self.receive_piece(received, &piece)?,
             Body::Reply(_) | Body::Receipt(_) => self.dispatch_program_message(received, body)?,

@@ -311,9 +311,12 @@ impl<'a> OwnState<'a> {
         error: &WriteError,
     ) -> Option<Duration> {
         let is_full = matches!(error, WriteError::TooManyKeys { .. } | WriteError::TooManyBytes { .. });
-        (is_full && self.check_write_limits(now, write, headroom, true).is_ok()).then(|| {
-            self.local.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval)
-        })
+        (is_full && self.check_write_limits(now, write, headroom, true).is_ok())
+            .then(|| self.wait_for_early_collection(now))
+    }
+
+    pub(super) fn wait_for_early_collection(&self, now: Time) -> Duration {
+        self.local.tombstone_collector.wait_for_early_collection(now.moment, 10 * self.config.interval)
     }
 
     /// Returns when the next value expires, whether it is visible or still waits for the disk.

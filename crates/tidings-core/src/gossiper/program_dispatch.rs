@@ -110,7 +110,7 @@ impl Gossiper {
                 Some(ProgramKey::SharedRecord | ProgramKey::SharedRole) if id == self.cluster.local_id() => {}
                 Some(ProgramKey::SharedRecord) => {
                     if let Some((shared, value)) = self.programs.shared.as_mut().zip(value) {
-                        shared.on_record(key, value, now);
+                        shared.on_record(key, value);
                     }
                 }
                 Some(ProgramKey::SharedRole) => {

@@ -14,6 +14,7 @@ use crate::programs::ProgramState;
 use crate::programs::shared::Participant;
 use crate::programs::topic::state::TopicsState;
 use crate::protocol::lifecycle::join_progress::JoinStage;
+use crate::protocol::transfer::store_link::StoreLink;
 use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
@@ -106,6 +107,26 @@ impl Gossiper {
         self.programs.shared.as_deref()
     }
 
+    /// Runs `action` if this node takes part in the shared keys.
+    pub(super) fn with_store_link<T>(
+        &mut self,
+        action: impl FnOnce(&mut Participant, &mut StoreLink<'_>) -> T,
+    ) -> Option<T> {
+        let participant = self.programs.shared.as_deref_mut()?;
+        let mut link = StoreLink {
+            now: self.rounds.now,
+            config: &self.config,
+            cluster: &self.cluster,
+            routes: self.paths.routes(self.rounds.now, &self.config, &self.cluster),
+            rtt_estimator: &self.paths.rtt_estimator,
+            address_validator: &self.address_validator,
+            streams: &mut self.transfers.streams,
+            rng: &mut self.rng,
+            outbox: &mut self.outbox,
+        };
+        Some(action(participant, &mut link))
+    }
+
     /// Returns the state of the topics program.
     pub(crate) fn topics(&self) -> &TopicsState {
         &self.programs.topics
@@ -127,7 +148,25 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
         !self.gossiper.rejected_owners().is_empty()
     }
 
+    /// Runs `action` if this node takes part in the shared keys.
+    pub(crate) fn with_store_link<T>(
+        &mut self,
+        action: impl FnOnce(&mut Participant, &mut StoreLink<'_>) -> T,
+    ) -> Option<T> {
+        self.gossiper.with_store_link(action)
+    }
+
     // Writing keys of this node.
+
+    /// Collects this node's tombstones before their grace period ends, unless it has only just done so.
+    pub(crate) fn collect_tombstones_early(&mut self) {
+        if self.gossiper.own_state().wait_for_early_collection(self.now).is_zero()
+            && !self.gossiper.local.owner.persistence.has_pending_tombstone_collection()
+            && !self.gossiper.lifecycle.is_leaving()
+        {
+            self.gossiper.collect_tombstones(self.now);
+        }
+    }
 
     /// Fails with [`WriteError::Leaving`] if this node is leaving and therefore accepts no more writes.
     pub(crate) fn check_writable(&self) -> Result<(), WriteError> {

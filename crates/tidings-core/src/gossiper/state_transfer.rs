@@ -101,6 +101,15 @@ impl Gossiper {
                 // This is no error: both ends may close a watch connection at the same time.
                 self.transfer_handler().close_stream(stream);
             }
+        } else if !expects_response
+            && self.shared_state().is_some()
+            && let Body::Transfer(TransferSection::Store(message)) = body
+        {
+            // The shared keys bound their own streams.
+            self.transfers.streams.inbound.remove(&stream);
+            self.with_store_link(|shared, link| {
+                shared.on_frame(link, (sender.id, stream), message.0, now.wall);
+            });
         } else if expects_response && let Body::Ack2(batch) = body {
             self.receive_fetch_response(now, stream, len, sender, &batch, None);
         } else if expects_response && let Body::Transfer(section) = body {
@@ -113,15 +122,20 @@ impl Gossiper {
     }
 
     /// Handles a transfer `section` that arrived in a datagram.
-    pub(super) fn receive_transfer_report(&mut self, received: &DatagramMetadata, section: &TransferSection) {
+    pub(super) fn receive_transfer_report(&mut self, received: &DatagramMetadata, section: TransferSection) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
-        match *section {
+        match section {
             TransferSection::Progress(progress) => self.fetch_server().receive_progress(received, progress),
             // A wait starts a search for other sources, which a stranger must not be able to cause.
             TransferSection::Wait { fetch, delay }
                 if self.address_validator.is_validated(from, now.moment) =>
             {
                 self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
+            }
+            TransferSection::Store(message) => {
+                self.with_store_link(|shared, link| {
+                    shared.on_datagram(link, (sender.id, from), message.0, now.wall);
+                });
             }
             TransferSection::Wait { .. } | TransferSection::Chunk(_) | TransferSection::Congested => {}
         }
@@ -151,7 +165,8 @@ impl Gossiper {
                 self.transfer_handler().close_stream(stream);
                 return self.transfers.receive_wait(&mut self.rng, now, peer, fetch, delay);
             }
-            Some(TransferSection::Progress(_) | TransferSection::Congested) | None => None,
+            Some(TransferSection::Progress(_) | TransferSection::Congested | TransferSection::Store(_))
+            | None => None,
         };
         let deltas = match &outcome {
             Some(ChunkOutcome::Gap) => return self.abort_stream(now, stream),

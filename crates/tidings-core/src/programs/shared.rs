@@ -1,73 +1,103 @@
-//! Shared keys: a small map that any node may write, and that outlives its writers
-//! (docs/protocol/shared-keys.md).
+//! Shared keys: a map that any node may write, and that outlives its writers (docs/protocol/shared-keys.md).
 //!
-//! Every participant holds the whole map, in which the newest record of each key wins. Three *keepers* publish it
-//! as their own reserved keys, and a writer publishes its record until a keeper has it.
+//! Every participant holds the whole store, in which the newest entry of each name wins. A writer offers its records
+//! through gossip, and pushes them to two peers for confirmation. Anti-entropy over a hash tree repairs the rest.
 
 mod announcement;
+mod anti_entropy;
+mod confirmations;
 mod gossiper_methods;
-mod keeper;
-mod map;
-mod publisher;
+mod merges;
+mod offers;
+mod page_fetch;
+mod page_server;
+mod previous_release;
+mod pull;
 mod readiness;
-mod record;
+mod reassembly;
+mod receive;
 mod saves;
 mod status;
+mod step;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod write_methods;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::announcement::{Announcement, Header};
-use self::keeper::{KeeperRole, orphans};
-use self::map::SharedMap;
-use self::publisher::Publisher;
-use self::readiness::{Endorsements, Readiness};
-pub use self::record::SharedRecord;
+use self::anti_entropy::AntiEntropy;
+use self::confirmations::{Confirmations, Write};
+use self::merges::{Merge, Merges, Origin, SLICE_LEN};
+use self::offers::{MAX_OFFER_BYTES, MAX_OFFERED_VALUE_LEN, Offers};
+use self::page_server::PageServer;
+use self::previous_release::PreviousRelease;
+use self::readiness::Readiness;
+use self::reassembly::Reassembly;
 use self::saves::Saves;
-pub use self::status::{SharedError, SharedStatus, SharedUpdate, SharedWriteState};
-use self::survey::Survey;
+pub use self::saves::SharedSave;
+pub use self::status::{SharedStatus, SharedUpdate, SharedWriteId, SharedWriteState};
+use self::survey::{Peer, Survey};
 use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
 use crate::types::key_value::{Key, Value};
 use crate::types::node_name::NodeId;
+use crate::types::shared::entry::SharedEntry;
+use crate::types::shared::record::SharedRecord;
+use crate::types::shared::store::SharedStore;
 use crate::types::time::{Moment, Time};
+use crate::wire::store_message::WriteRange;
 
-/// The gossip intervals after which a change has reached every peer that a handover could reach.
-const SETTLING_INTERVALS: u32 = 10;
 /// The gossip intervals within which a cluster nearly always contacts a seed that has restarted.
 const FOUNDER_WAIT_INTERVALS: u32 = 5;
 const MAX_FOUNDER_WAIT: Duration = Duration::from_secs(5);
+/// The number of tombstones with names beyond which a node compacts the older half.
+const MAX_NAMED_TOMBSTONES: usize = 8_192;
+const MAX_OWED_RECEIPTS: usize = 1_024;
 
-/// The program's state, which is `None` on a node that only relays the map.
+/// The program's state, which is `None` on a node that only relays offers.
 pub(crate) type SharedState = Option<Box<Participant>>;
 
-/// The state of a node that takes part in the shared map.
+/// The state of a node that takes part in the shared keys.
 #[derive(Debug)]
 pub(crate) struct Participant {
-    map: SharedMap,
+    store: SharedStore,
+    merges: Merges,
+    /// When to continue a large merge or a compaction.
+    next_slice_at: Option<Moment>,
+    is_compacting: bool,
+    pub max_named_tombstones: usize,
     saves: Saves,
     readiness: Readiness,
-    endorsements: Endorsements,
-    role: KeeperRole,
-    publisher: Publisher,
+    confirmations: Confirmations,
+    offers: Offers,
+    /// The records that this node has written during the current call, in groups that have to arrive together.
+    unoffered: Vec<Vec<SharedRecord>>,
+    /// The offers that have arrived during the current call.
+    arrivals: Vec<SharedEntry>,
+    /// The pushes of which pieces are missing, by sender and checksum.
+    pushes: BTreeMap<(NodeId, u32), Reassembly>,
+    /// The receipts to send, each once the disk has reached its mark.
+    owed_receipts: Vec<(NodeId, WriteRange, u64)>,
+    anti_entropy: AntiEntropy,
+    server: PageServer,
+    previous_release: PreviousRelease,
     /// What the other nodes say about themselves, whatever their member state.
     peers: BTreeMap<NodeId, Announcement>,
-    /// This node's unconfirmed writes (SK4).
-    offers: BTreeMap<Key, SharedRecord>,
-    /// The offers that a keeper may have published since the last review.
-    offers_to_check: BTreeSet<Key>,
-    working_keepers: Vec<NodeId>,
-    is_leaving: bool,
-    /// The circumstances of the last review, or `None` if an input has arrived since.
+    survey: Survey,
+    contacts: Vec<Peer>,
+    has_stale_survey: bool,
+    /// The circumstances of the last review, or `None` if the next call needs one.
     reviewed_in: Option<Circumstances>,
-    /// The last round in which a review searched for records that nobody publishes.
-    searched_in_round: u64,
-    live_count: usize,
-    /// When this node last published a record, or gained a peer that may lack some.
+    /// The round of the last periodic work.
+    round: u64,
+    /// The digest in this node's header, and when it may change again.
+    published_digest: (Option<u64>, Moment),
+    is_leaving: bool,
+    /// When the store last changed, or this node gained a peer that may lack some of it.
     unsettled_at: Moment,
     /// Whether readers or writers may have something new to see.
     has_news: bool,
@@ -82,229 +112,181 @@ struct Circumstances {
 }
 
 impl Participant {
-    fn new(config: &Config, saved: Option<Vec<SharedRecord>>, now: Time) -> Self {
+    fn new(config: &Config, saved: Option<SharedStore>, random: u64, now: Time) -> Self {
         let has_lost_map = saved.is_none();
-        let mut map = SharedMap::new(config, now.wall);
-        for record in saved.unwrap_or_default() {
-            map.merge(&record);
-            map.release(&record);
-        }
+        let mut store = saved.unwrap_or_default();
+        store.count_indexes_from(now.wall);
+        let founder_wait = (FOUNDER_WAIT_INTERVALS * config.interval).min(MAX_FOUNDER_WAIT);
         Self {
-            saves: Saves::new(config.durable, map.index()),
-            readiness: Readiness::new(
-                !map.is_empty(),
-                has_lost_map,
-                now.moment + (FOUNDER_WAIT_INTERVALS * config.interval).min(MAX_FOUNDER_WAIT),
-            ),
-            map,
-            endorsements: Endorsements::default(),
-            role: KeeperRole::default(),
-            publisher: Publisher::default(),
+            readiness: Readiness::new(!store.is_empty(), has_lost_map, now.moment + founder_wait),
+            store,
+            merges: Merges::default(),
+            next_slice_at: None,
+            is_compacting: false,
+            max_named_tombstones: MAX_NAMED_TOMBSTONES,
+            saves: Saves::new(config.durable),
+            confirmations: Confirmations::new(random),
+            offers: Offers::new(now.moment),
+            unoffered: Vec::new(),
+            arrivals: Vec::new(),
+            pushes: BTreeMap::new(),
+            owed_receipts: Vec::new(),
+            anti_entropy: AntiEntropy::default(),
+            server: PageServer::default(),
+            previous_release: PreviousRelease::default(),
             peers: BTreeMap::new(),
-            offers: BTreeMap::new(),
-            offers_to_check: BTreeSet::new(),
-            working_keepers: Vec::new(),
-            is_leaving: false,
+            survey: Survey::default(),
+            contacts: Vec::new(),
+            has_stale_survey: false,
             reviewed_in: None,
-            searched_in_round: 0,
-            live_count: 0,
+            round: 0,
+            published_digest: (None, now.moment),
+            is_leaving: false,
             unsettled_at: now.moment,
-            has_news: false,
+            has_news: true,
         }
     }
 
-    /// Merges a record that a peer publishes (SK2).
-    pub(crate) fn on_record(&mut self, key: Key, value: Value, now: Time) {
-        if let Some(record) = SharedRecord::decode(key, value) {
-            self.merge(&record, now);
-        }
-    }
-
-    /// Merges the map that another node has saved. Only holders save, so this node becomes one too (SK5).
-    fn merge_saved(&mut self, records: &[SharedRecord], now: Time) {
-        for record in records.iter().filter(|record| record.is_plausible(now.wall)) {
-            self.readiness.on_saved_map();
-            self.merge(record, now);
-        }
-    }
-
-    fn merge(&mut self, record: &SharedRecord, now: Time) {
-        self.reviewed_in = None;
-        // A repeated deletion may be waiting for a keeper to publish a tombstone that this node already has.
-        self.has_news |= record.is_deleted();
-        if self.offers.contains_key(record.key()) {
-            self.offers_to_check.insert(record.key().clone());
-        }
-        if record.is_plausible(now.wall) && self.map.merge(record) {
-            self.has_news = true;
-            // Only a holder saves, because a saved part of the map would pass for all of it after a restart.
-            let is_queued = self.saves.queue(record.key());
-            if !is_queued || !self.readiness.is_holder() {
-                self.release(record);
-            }
-        }
+    /// Takes in a record that a peer offers (SK4).
+    pub(crate) fn on_record(&mut self, key: Key, value: Value) {
+        self.arrivals.extend(SharedRecord::decode(key, value).map(SharedEntry::from));
     }
 
     /// Reads again what the peer `id` says about itself.
     pub(crate) fn on_announcement(&mut self, cluster: &Cluster, id: NodeId) {
         self.forget_node(id);
-        self.peers.extend(cluster.endpoint(id).map(|endpoint| (id, Announcement::read(endpoint.replica()))));
+        let Some(endpoint) = cluster.endpoint(id) else { return };
+        let announcement = Announcement::read(endpoint.replica());
+        self.peers.insert(id, announcement);
+        if announcement.header.is_none_or(|header| !header.can_pull) {
+            self.reviewed_in = None;
+            self.has_news = true;
+        }
     }
 
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.peers.remove(&id);
-        self.reviewed_in = None;
+        self.has_stale_survey = true;
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
-        self.publisher.next_deadline().into_iter().chain(self.readiness.founder_waits_until).min()
+        let deadlines = [
+            self.next_slice_at,
+            self.readiness.founder_waits_until,
+            self.confirmations.next_deadline(),
+            self.anti_entropy.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Returns the record that a write of `key` has to beat.
-    fn newest(&self, key: &Key) -> Option<&SharedRecord> {
-        self.map.get(key).max(self.saves.staged.get(key))
+    /// Returns this node's writes that have not taken effect yet.
+    fn pending_writes(&self) -> impl Iterator<Item = &Write> {
+        self.merges.own_writes().chain(&self.saves.staged)
     }
 
-    /// Accepts all of this node's `records` or none. They take effect together, once they are saved (SK1, SK5).
-    fn write(&mut self, records: &[SharedRecord]) -> Result<(), SharedError> {
-        if self.saves.is_failing() && !records.is_empty() {
-            return Err(SharedError::Disk);
+    /// Does the merges that are small enough for any call.
+    fn merge_small(&mut self, now: Time) {
+        if !self.arrivals.is_empty() {
+            self.merges.push(std::mem::take(&mut self.arrivals), Origin::Other);
         }
-        self.map.check_capacity(records, &self.saves.staged)?;
-        for record in records {
-            if self.saves.has_disk {
-                self.saves.staged.insert(record.key().clone(), record.clone());
-            } else {
-                self.commit(record);
-            }
+        let mut budget = SLICE_LEN;
+        while let Some(remaining) = self.merges.next_len().and_then(|len| budget.checked_sub(len)) {
+            budget = remaining;
+            self.advance_merge(now);
         }
-        Ok(())
     }
 
-    fn commit(&mut self, record: &SharedRecord) {
-        self.map.merge(record);
-        self.map.release(record);
-        self.readiness.on_own_write();
-        self.offer(record);
-    }
-
-    fn offer(&mut self, record: &SharedRecord) {
-        self.offers.insert(record.key().clone(), record.clone());
-        self.offers_to_check.insert(record.key().clone());
-        self.publisher.queue(record.key());
-        self.reviewed_in = None;
+    /// Does one slice of a large merge or of a compaction. Only timers call this, so that a burst of messages does
+    /// not take one slice each.
+    pub(crate) fn run_slice(&mut self, now: Time) {
+        if self.next_slice_at.take_if(|at| *at <= now.moment).is_none() {
+            return;
+        }
         self.has_news = true;
+        if !self.merges.is_idle() {
+            return self.advance_merge(now);
+        }
+        let excess = self.store.named_tombstone_count().saturating_sub(self.max_named_tombstones / 2);
+        for _ in 0..excess.min(SLICE_LEN) {
+            self.store.compact_oldest_tombstone();
+        }
+        self.is_compacting = excess > SLICE_LEN;
     }
 
-    /// Lets a merged record into this node's copy. A leaving node's copy takes no more (SK7).
-    fn release(&mut self, record: &SharedRecord) {
-        if !self.is_leaving {
-            self.map.release(record);
-            if self.role.is_keeper() {
-                self.publisher.queue(record.key());
-            }
+    fn advance_merge(&mut self, now: Time) {
+        let Some(merge) = self.merges.advance(&mut self.store, &mut self.saves, now.wall) else { return };
+        let Merge { origin, has_changed_store, has_refused_entry, .. } = merge;
+        if has_changed_store {
+            self.unsettled_at = now.moment;
+            self.has_news = true;
         }
+        if !self.readiness.is_ready_holder() || self.merges.has_overflowed {
+            self.reviewed_in = None;
+        }
+        match origin {
+            Origin::Own(writes) => self.on_writes_applied(writes),
+            Origin::Peer { id, receipt, is_pull, completes_store } if !has_refused_entry => {
+                self.anti_entropy.has_change_to_announce |= is_pull && has_changed_store;
+                self.readiness.has_whole_copy |= completes_store;
+                if let Some(writes) = receipt {
+                    self.owe_receipt(id, writes);
+                }
+            }
+            Origin::Peer { .. } | Origin::Other => {}
+        }
+    }
+
+    fn on_writes_applied(&mut self, writes: Vec<Write>) {
+        let batches = || writes.iter().map(|write| &write.batch);
+        let len: usize = batches().map(|batch| batch.encoded_len).sum();
+        if len > MAX_OFFER_BYTES || batches().any(|batch| batch.max_value_len > MAX_OFFERED_VALUE_LEN) {
+            self.anti_entropy.has_change_to_announce = true;
+        } else if len > 0 {
+            self.unoffered.push(batches().flat_map(|batch| batch.records().cloned()).collect());
+        }
+        if len > 0 {
+            self.readiness.on_own_write();
+        }
+        for write in writes {
+            self.confirmations.on_applied(write);
+        }
+        self.has_news = true;
     }
 
     fn on_save_finished(&mut self, is_saved: bool, retry_at: Moment) {
-        self.reviewed_in = None;
-        self.has_news = true;
-        let Some(save) = self.saves.finish(is_saved, retry_at) else { return };
-        for record in &save.merged {
-            self.release(record);
-        }
-        for record in &save.written {
-            self.commit(record);
-        }
-    }
-
-    /// Decides this node's readiness and role, and which of its writes are confirmed.
-    fn review(&mut self, survey: &Survey<'_>, config: &Config, now: Moment) {
-        self.has_news |= self.saves.check_for_hang(now);
-        self.has_news |= self.readiness.founder_waits_until.take_if(|until| *until <= now).is_some();
-        self.has_news |= self.readiness.review(survey, &self.map, self.role.is_keeper());
-        self.endorsements.review(survey, &self.map, self.readiness.is_holder());
-        let round = survey.cluster.round();
-        if std::mem::replace(&mut self.searched_in_round, round) != round {
-            self.role.find_orphan(survey, &self.map, now);
-            // A node that cannot save is no keeper, but the keepers need its records to be endorsed.
-            if self.saves.is_failing() {
-                for record in orphans(survey, &self.map).cloned().collect::<Vec<_>>() {
-                    self.offer(&record);
-                }
-            }
-        }
-        let header = self.header(now);
-        let is_able = self.is_able(now);
-        if self.role.review(survey, &self.map, header, self.readiness.is_holder(), is_able, now) {
-            self.publisher.on_role_change(&self.map, now + config.interval / 20);
-        }
-        self.confirm_offers(survey);
-        self.has_news |= survey.live.is_empty() && self.live_count > 0;
-        if std::mem::replace(&mut self.live_count, survey.live.len()) < self.live_count {
-            self.unsettled_at = now;
-        }
-    }
-
-    /// Withdraws the offers that another working keeper publishes (SK5).
-    fn confirm_offers(&mut self, survey: &Survey<'_>) {
-        let working_keepers: Vec<_> = survey.working_keepers().map(|keeper| keeper.id).collect();
-        if working_keepers != self.working_keepers {
-            self.working_keepers = working_keepers;
-            self.offers_to_check = self.offers.keys().cloned().collect();
+        if self.saves.is_failing() || !is_saved {
+            self.reviewed_in = None;
             self.has_news = true;
         }
-        for key in std::mem::take(&mut self.offers_to_check) {
-            self.has_news = true;
-            if self.offers.get(&key).is_some_and(|offer| self.is_kept_by_peer(survey.cluster, offer)) {
-                self.offers.remove(&key);
-                self.publisher.queue(&key);
-            }
+        let writes = self.saves.finish(is_saved, retry_at);
+        if !is_saved {
+            self.confirmations.on_save_failed();
+        } else if !writes.is_empty() {
+            self.merges.push_own(writes);
         }
     }
 
-    fn is_kept_by_peer(&self, cluster: &Cluster, record: &SharedRecord) -> bool {
-        let mut keepers = self.working_keepers.iter().filter_map(|&id| cluster.endpoint(id));
-        keepers.any(|keeper| record.is_published_in(keeper.replica()))
-    }
-
-    fn write_state(&self, cluster: &Cluster, record: &SharedRecord) -> SharedWriteState {
-        let is_offered = self.offers.get(record.key()) >= Some(record);
-        let is_staged = self.saves.staged.get(record.key()) >= Some(record);
-        if is_offered && !self.is_kept_by_peer(cluster, record) {
-            SharedWriteState::Unconfirmed
-        } else if is_staged && !is_offered {
-            SharedWriteState::Saving
-        } else if self.map.get(record.key()) >= Some(record) {
-            SharedWriteState::Confirmed
-        } else {
-            SharedWriteState::Failed
+    fn on_confirmed(&mut self, has_confirmed: bool) {
+        self.has_news |= has_confirmed;
+        if has_confirmed && self.readiness.on_confirmation() {
+            self.reviewed_in = None;
         }
     }
 
-    /// Returns whether this node can save and publish the whole map.
-    fn is_able(&self, now: Moment) -> bool {
-        !self.saves.is_failing() && !self.map.is_overgrown() && !self.publisher.is_blocked(now)
+    fn owe_receipt(&mut self, peer: NodeId, writes: WriteRange) {
+        if self.owed_receipts.len() < MAX_OWED_RECEIPTS {
+            self.owed_receipts.push((peer, writes, self.saves.mark()));
+        }
     }
 
-    fn header(&self, now: Moment) -> Header {
+    fn header(&self) -> Header {
         Header {
             has_disk: self.saves.has_disk,
-            is_keeper: self.role.is_keeper(),
-            is_available: !self.is_leaving && self.is_able(now),
             has_lost_map: self.readiness.has_lost_map(),
+            can_pull: true,
+            is_ready_holder: self.readiness.is_ready_holder(),
+            is_available: !self.is_leaving && !self.saves.is_failing(),
+            digest: self.published_digest.0,
         }
-    }
-
-    /// Returns whether a live peer may still need a record from this node (SK7).
-    fn needs_handover(&self, survey: &Survey<'_>, now: Moment) -> bool {
-        let is_unsettled = now.since(self.unsettled_at) < SETTLING_INTERVALS * survey.interval
-            || survey.live.iter().any(|peer| !peer.is_holder);
-        (self.role.is_keeper() || !self.offers.is_empty()) && is_unsettled || !self.saves.staged.is_empty()
-    }
-
-    /// Returns the number of keys with a write of this node that is being saved or offered.
-    fn unconfirmed_count(&self) -> usize {
-        self.offers.len() + self.saves.staged.keys().filter(|key| !self.offers.contains_key(*key)).count()
     }
 }

@@ -4,7 +4,7 @@
 //! which peers to fetch it, over TCP (`tcp_streams`) or, where that fails, in UDP pieces (`delta_pieces`).
 //! `over_limit_deltas` merges the deltas of an owner that exceeded this node's limits. The chunks of a large
 //! delta go from a source's `pinned_replicas` into the receiver's `shadows`, and `uploads` decides whom a
-//! source serves first.
+//! source serves first. The shared keys have transfers of their own, which they send through `store_link`.
 
 pub(crate) mod delta_pieces;
 pub(crate) mod fetch_planner;
@@ -21,6 +21,7 @@ pub(crate) mod rejection_tracker;
 pub(crate) mod scheduler;
 pub(crate) mod serving;
 pub(crate) mod shadows;
+pub(crate) mod store_link;
 pub(crate) mod tcp_streams;
 pub(crate) mod uploads;
 

@@ -24,6 +24,7 @@ pub(crate) mod message;
 pub(crate) mod padding;
 pub(crate) mod reader_writer;
 pub(crate) mod size;
+pub(crate) mod store_message;
 mod stream_framing;
 pub(crate) mod transfer_section;
 pub(crate) mod transport;

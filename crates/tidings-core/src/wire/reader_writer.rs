@@ -198,6 +198,18 @@ impl<'a> Reader<'a> {
         let len = self.read_item_count(1)?;
         self.read_bytes(len)
     }
+
+    pub(super) fn read_size(&mut self) -> Result<usize, WireError> {
+        usize::try_from(self.read_varint()?).map_err(|_| WireError::TooLong)
+    }
+
+    pub(super) fn read_flag(&mut self) -> Result<bool, WireError> {
+        match self.read_u8()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(WireError::Malformed("a flag that is neither 0 nor 1")),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::store_message::StoreMessage;
 use super::{Reader, TAG_TRANSFER, WireError, Writer, field_codecs};
 use crate::types::delta::{Delta, DeltaSpan};
 use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk, MAX_CATCH_UP_BYTES};
@@ -23,6 +24,7 @@ const KIND_CHUNK: u8 = 1;
 const KIND_PROGRESS: u8 = 2;
 const KIND_WAIT: u8 = 3;
 const KIND_CONGESTED: u8 = 4;
+const KIND_STORE: u8 = 5;
 
 /// The identifier of a fetch within the fetching node. Ids are never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +46,8 @@ pub enum TransferSection {
     },
     /// The sender's link is full, so the receiver should send it fewer rumors and retries.
     Congested,
+    /// A message about the shared keys.
+    Store(Box<StoreMessage>),
 }
 
 /// The content of the section in a FETCH or FETCH_PIECES. The default is encoded as no section, and serves the
@@ -150,13 +154,17 @@ pub(super) fn write_response(out: &mut Writer, section: &TransferSection) {
             out.write_varint(saturating_millis(*delay));
         }
         TransferSection::Congested => out.write_u8(KIND_CONGESTED),
+        TransferSection::Store(message) => {
+            out.write_u8(KIND_STORE);
+            message.write(out);
+        }
     }
 }
 
 /// Reads the section of a FETCH or FETCH_PIECES.
 pub(super) fn read_request(reader: &mut Reader<'_>) -> Result<TransferRequest, WireError> {
     let fetch = FetchId(reader.read_varint()?);
-    let mut chunks = ChunkRequest { wants_whole_deltas: read_flag(reader)?, cursors: Vec::new() };
+    let mut chunks = ChunkRequest { wants_whole_deltas: reader.read_flag()?, cursors: Vec::new() };
     while !reader.is_empty() && chunks.cursors.len() < MAX_CURSORS {
         chunks.cursors.push(ChunkCursor {
             owner: NodeId(reader.read_u64()?),
@@ -178,14 +186,15 @@ pub(super) fn read_response(reader: &mut Reader<'_>) -> Result<TransferSection, 
         }
         KIND_PROGRESS => TransferSection::Progress(Progress {
             fetch: FetchId(reader.read_varint()?),
-            bytes: read_size(reader)?,
-            is_complete: read_flag(reader)?,
+            bytes: reader.read_size()?,
+            is_complete: reader.read_flag()?,
         }),
         KIND_WAIT => TransferSection::Wait {
             fetch: FetchId(reader.read_varint()?),
             delay: Duration::from_millis(reader.read_varint()?),
         },
         KIND_CONGESTED => TransferSection::Congested,
+        KIND_STORE => TransferSection::Store(Box::new(StoreMessage::read(reader)?)),
         _ => return Err(WireError::Malformed("an unknown kind of transfer section")),
     })
 }
@@ -213,14 +222,14 @@ fn write_chunk(out: &mut Writer, chunk: &DeltaChunk) {
 /// Reads the fields that follow a chunk's delta.
 fn read_chunk_bounds(reader: &mut Reader<'_>, mut partial_delta: Delta) -> Result<DeltaChunk, WireError> {
     if let Some(introduction) = &mut partial_delta.introduction {
-        introduction.is_unreachable = read_flag(reader)?;
+        introduction.is_unreachable = reader.read_flag()?;
     }
     let after = match read_optional_key(reader)? {
         Some(key) => Some((Version(reader.read_varint()?), key)),
         None => None,
     };
     let last_key = read_optional_key(reader)?;
-    let replica_size = StateSize { keys: read_size(reader)?, bytes: read_size(reader)? };
+    let replica_size = StateSize { keys: reader.read_size()?, bytes: reader.read_size()? };
     let is_in_range = |key: &Key| last_key.as_ref().is_none_or(|last_key| key <= last_key);
     let is_valid = !matches!(partial_delta.span, DeltaSpan::Forgotten(_))
         && partial_delta.entries.iter().all(|(key, _)| is_in_range(key))
@@ -260,16 +269,4 @@ fn read_optional_key(reader: &mut Reader<'_>) -> Result<Option<Key>, WireError> 
     }
     let key = str::from_utf8(bytes).ok().and_then(|text| Key::new(text).ok());
     key.map(Some).ok_or(WireError::Malformed("a key out of bounds"))
-}
-
-fn read_size(reader: &mut Reader<'_>) -> Result<usize, WireError> {
-    usize::try_from(reader.read_varint()?).map_err(|_| WireError::TooLong)
-}
-
-fn read_flag(reader: &mut Reader<'_>) -> Result<bool, WireError> {
-    match reader.read_u8()? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(WireError::Malformed("a flag that is neither 0 nor 1")),
-    }
 }

@@ -123,7 +123,7 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
         return refuse(message, "set `name` or `renamed_from` to the old name");
     }
     if next.cluster_name != running.cluster_name
-        && has_shared_keys(node).await.map_err(|error| node_error_to_cli_error(&error))?
+        && has_shared_keys(node).map_err(|error| node_error_to_cli_error(&error))?
     {
         let message =
             format!("`cluster` has changed, but its shared keys belong to {}", running.cluster_name);
@@ -141,8 +141,8 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
     Ok(())
 }
 
-async fn has_shared_keys(node: &Node) -> Result<bool, tidings::Error> {
-    Ok(!peek(&node.shared()?, SharedScope::Prefix(String::new())).await?.records.is_empty())
+fn has_shared_keys(node: &Node) -> Result<bool, tidings::Error> {
+    Ok(!peek(&node.shared()?, &SharedScope::Prefix(String::new()))?.records.is_empty())
 }
 
 /// Binds the ports that have changed, all at once so that they cannot clash with each other.

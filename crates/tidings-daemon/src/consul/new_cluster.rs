@@ -64,7 +64,7 @@ async fn wait_for_contact(node: &Node, interval: Duration) -> Result<(), Error> 
 
 async fn wait_for_first_key(node: &Node) -> Result<(), Error> {
     let shared = node.shared()?;
-    let listing = peek(&shared, SharedScope::Prefix(String::new())).await?;
+    let listing = peek(&shared, &SharedScope::Prefix(String::new()))?;
     if listing.is_never_written {
         shared.changed("", listing.index).await?;
     }

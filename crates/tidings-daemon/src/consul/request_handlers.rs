@@ -19,6 +19,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidings::internal::decode_text;
 use tidings::services::{Directory, Label, LookupState};
+use tidings::shared::SharedRecord;
 use tidings_api::text_format::redact_url_secrets;
 use tidings_consul::{
     ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
@@ -52,14 +53,16 @@ fn request_error_response(RequestError { status, text }: RequestError) -> Respon
 impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
-        let body = read_body_within(body, MAX_BODY_BYTES).await.ok_or_else(|| {
+        let path = remove_repeated_slashes(parts.uri.path());
+        let max_bytes =
+            if path.starts_with("/v1/kv/") { SharedRecord::MAX_VALUE_LEN } else { MAX_BODY_BYTES };
+        let body = read_body_within(body, max_bytes).await.ok_or_else(|| {
             request_error_response(RequestError::new(
                 413,
-                format!("the request body is larger than {MAX_BODY_BYTES} bytes"),
+                format!("the request body is larger than {max_bytes} bytes"),
             ))
         })?;
         let bad_request = |message: &str| request_error_response(RequestError::bad_request(message));
-        let path = remove_repeated_slashes(parts.uri.path());
         if path == "/" {
             // Scripts and load balancers request this path to see whether the agent is up.
             return Ok("Consul Agent".into_response());

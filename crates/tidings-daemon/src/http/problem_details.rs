@@ -419,7 +419,10 @@ fn classify_shared_error(cause: &SharedError) -> ProblemKind {
     match cause {
         SharedError::Name => ProblemKind::InvalidKey,
         SharedError::ValueTooLong { .. } => ProblemKind::TooLarge,
-        SharedError::Full { .. } | SharedError::Disk => ProblemKind::InsufficientStorage,
+        SharedError::Full { .. }
+        | SharedError::NoNewNames { .. }
+        | SharedError::PreviousRelease { .. }
+        | SharedError::Disk => ProblemKind::InsufficientStorage,
         SharedError::Leaving => ProblemKind::NodeLeaving,
         SharedError::Disabled
         | SharedError::NotJoined

@@ -60,6 +60,8 @@ pub struct AppState {
     access_control: watch::Sender<Arc<AccessControl>>,
     /// The permits for event streams and blocking queries, one per client. There are `max_watchers` in total.
     pub(super) watcher_permits: Arc<Semaphore>,
+    /// Admits one import of shared keys at a time, because each can take hundreds of megabytes.
+    pub(super) import_turn: tokio::sync::Mutex<()>,
     pub(super) max_watchers: usize,
     pub(super) started_at: Instant,
     /// The agent's start time on the wall clock, in RFC 3339 format.
@@ -134,6 +136,7 @@ impl AppState {
             is_ui_enabled,
             accepts_shared_writes,
             watcher_permits: reader_permits,
+            import_turn: tokio::sync::Mutex::default(),
             max_watchers: max_readers,
             started_at,
             started_at_rfc3339: timestamps::timestamp_now(),

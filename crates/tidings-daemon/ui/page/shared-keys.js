@@ -38,7 +38,7 @@ const nodeLink = (/** @type {string} */ name) => h("a", { href: nodeUrl(name), t
  * @param {SharedKey[]} matches the keys that match the search
  */
 export function renderSharedKeys(app, matches) {
-  /** @type {{ready: boolean, writable: boolean, keepers: string[], waiting_for: string[]} | undefined} */
+  /** @type {{ready: boolean, writable: boolean, waiting_for: string[]} | undefined} */
   const status = app.status?.shared;
   if (!status) return null;
   const { keys, warning, error, never_written: isNeverWritten, unusable_map: unusableMap } = app.shared;
@@ -53,7 +53,6 @@ export function renderSharedKeys(app, matches) {
   const count =
     isKnown &&
     `${query ? `${formatNumber(rows.length)} of ` : ""}${pluralise(keys.length, isLost ? "last known shared key" : "shared key")}.`;
-  const keepers = status.keepers.map((name, i) => [i ? ", " : "", nodeLink(name)]);
   const writeButton = button("Write a shared key", () => openEditor(app, "shared"), { isSmall: true });
   return h(
     "section",
@@ -65,7 +64,7 @@ export function renderSharedKeys(app, matches) {
       sortAgainButton(app, TABLE_ID, movedCount),
       status.writable && h("p", { key: "write", class: "grouping" }, writeButton),
     ),
-    h("p", null, count || "The shared keys are not known yet.", keepers.length > 0 && [" Keepers: ", keepers, "."]),
+    h("p", null, count || "The shared keys are not known yet."),
     status.waiting_for.length > 0 && h("p", null, `The agent is waiting for ${formatList(status.waiting_for, 8)}.`),
     isKnown && isNeverWritten && (isLost ? renderWarning(LOST_STORE_WARNING) : h("p", { class: "muted" }, NEW_STORE_NOTE)),
     unusableMap && renderWarning(unusableMap),

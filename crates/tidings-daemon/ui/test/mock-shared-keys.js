@@ -42,7 +42,7 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
   async function handleRequest(request, response) {
     const reply = (/** @type {number} */ code, /** @type {object} */ body) =>
       void response.writeHead(code, { "content-type": "application/json" }).end(JSON.stringify(body));
-    if (!status.ready) return reply(503, { detail: "no keeper has sent its copy", fix: "start a keeper" });
+    if (!status.ready) return reply(503, { detail: "no holder has sent its copy", fix: "start a holder" });
     const url = new URL(request.url ?? "/", "http://localhost");
     const key = decodeURIComponent(url.pathname.slice("/v1/shared/".length));
     if (!key)

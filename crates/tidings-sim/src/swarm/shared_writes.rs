@@ -27,6 +27,10 @@ pub(super) fn generate(scenario: &Scenario) -> Vec<SharedWrite> {
         write.key = format!("s{}", rng.random_below(6));
         let max_bytes = if rng.random_ratio(1, 10) { 2_000 } else { 50 };
         write.bytes = rng.random_ratio(3, 4).then(|| rng.random_below(max_bytes));
+        // Such a batch can be too large for a push or an offer.
+        write.count = rng.random_ratio(1, 8).then(|| rng.pick(&[3, 40, 300]).copied()).flatten();
+        write.bytes =
+            write.bytes.map(|bytes| if write.count.is_some() { (8 * bytes).min(400) } else { bytes });
     }
     writes.sort_by_key(|write| write.at);
     writes

@@ -6,6 +6,9 @@
 use tidings_core::internal::{PlantedFault, plant};
 use tidings_sim::internal::{Promise, generate_scenario};
 use tidings_sim::scenario::Scenario;
+use tidings_sim::{DiskAfterCrash, NodeIndex, Simulation};
+
+use crate::{MINUTE, config, durable_config};
 
 /// The number of random seeds to try before a planted fault (a deliberate bug) counts as undetected.
 const MAX_SEEDS_PER_FAULT: u64 = 1_500;
@@ -35,7 +38,9 @@ impl Drop for PlantedFaultGuard {
 fn assert_fault_is_detected(fault: PlantedFault, promise: Promise, known_seed: u64) {
     let guard = PlantedFaultGuard::new(fault);
     let mut other_violations = Vec::new();
-    for seed in std::iter::once(known_seed).chain(0..MAX_SEEDS_PER_FAULT) {
+    // Only the highest seeds have shared keys.
+    let first_seed = if known_seed < 9_000_000 { 0 } else { known_seed + 1 };
+    for seed in std::iter::once(known_seed).chain(first_seed..first_seed + MAX_SEEDS_PER_FAULT) {
         // Some faults show only when a budget is exhausted.
         let scenario = Scenario { rumor_datagrams: 32, topic_datagrams: 32, ..generate_scenario(seed) };
         match scenario.run_unmeasured().violation {
@@ -122,6 +127,83 @@ fault_detection_tests! {
     b3_detects_node_that_ignores_rumor_budget: IgnoresRumorBudget violates B3 with seed 25;
     b3_detects_topics_sharing_rumor_budget: TopicsShareRumorBudget violates B3 with seed 2;
     b5_detects_node_that_leaks_exchanges: LeaksExchanges violates B5 with seed 0;
+}
+
+fault_detection_tests! {
+    l1_detects_store_without_periodic_digests: OmitsPeriodicDigest violates L1 with seed 9_900_003;
+    s2_detects_compaction_that_loses_the_stamp: CompactionLosesStamp violates S2 with seed 9_900_009;
+    s7_detects_pull_that_ends_early: PullEndsEarly violates S7 with seed 9_900_055;
+    s9_detects_receipt_before_the_save: ReceiptBeforeSave violates S9 with seed 9_900_003;
+    s9_detects_receipt_without_a_pull: ReceiptWithoutPull violates S9 with seed 9_900_000;
+}
+
+/// A key is set and deleted while a node is down, and the offers expire before that node returns.
+#[test]
+fn l1_detects_digest_without_tombstones() {
+    let scenario_toml = "name = 'store'\nnodes = 3\ndisk = true\nchaos = '130s'\n\
+        step = [{at = '20s', do = 'crash', node = 2}, {at = '120s', do = 'restart', node = 2, disk = 'kept'}]\n\
+        shared = [{at = '10s', node = 0, key = 'a', bytes = 1}, {at = '25s', node = 0, key = 'b', bytes = 1}, \
+        {at = '26s', node = 0, key = 'b'}]";
+    let scenario = Scenario::parse(scenario_toml).expect("a scenario");
+    let violated_promise = || scenario.run_unmeasured().violation.map(|violation| violation.promise);
+    assert_eq!(violated_promise(), None);
+    let _guard = PlantedFaultGuard::new(PlantedFault::DigestOmitsTombstones);
+    assert_eq!(violated_promise(), Some(Promise::L1));
+}
+
+/// Three holders return together, each with a different number of keys.
+#[test]
+fn s7_detects_readiness_without_what_another_holder_saved() {
+    let violated_promise = |seed| {
+        let mut sim = Simulation::new(seed);
+        sim.enable_checker();
+        let relay = sim.start("relay", config(), &[]);
+        sim.enable_shared_keys();
+        let holders = ["a", "b", "c"].map(|name| sim.start(name, durable_config(), &[relay]));
+        sim.run(MINUTE);
+        for (name, holder) in ["a", "b", "c"].into_iter().zip(holders) {
+            sim.write_shared(holder, name, Some(b"1")).unwrap();
+            sim.run(2 * MINUTE);
+            sim.crash(holder);
+        }
+        for holder in holders {
+            sim.restart(holder, DiskAfterCrash::Kept);
+        }
+        sim.run(MINUTE);
+        sim.first_violation().map(|violation| violation.promise)
+    };
+    for fault in [PlantedFault::ReadyFromAnySource, PlantedFault::ReadyWithoutWaiting] {
+        let seed = (0..20).find(|&seed| {
+            let _guard = PlantedFaultGuard::new(fault);
+            violated_promise(seed) == Some(Promise::S7)
+        });
+        assert_eq!(violated_promise(seed.expect("the fault is found")), None);
+    }
+}
+
+#[test]
+fn s7_detects_node_that_ignores_absent_holders() {
+    let violation_with = |fault| {
+        let _guard = PlantedFaultGuard::new(PlantedFault::IgnoresAbsentHolders);
+        plant(fault);
+        let mut sim = Simulation::new(1);
+        sim.enable_checker();
+        let relay = sim.start("relay", config(), &[]);
+        sim.enable_shared_keys();
+        let holder = sim.start("holder", config(), &[relay]);
+        sim.run(MINUTE);
+        sim.write_shared(holder, "color", Some(b"red")).unwrap();
+        sim.run(2 * MINUTE);
+        sim.crash(holder);
+        sim.run(MINUTE);
+        sim.start("new", config(), &[relay]);
+        sim.run(MINUTE);
+        sim.first_violation().map(|violation| violation.promise)
+    };
+    assert_eq!(
+        [Some(PlantedFault::IgnoresAbsentHolders), None].map(violation_with),
+        [Some(Promise::S7), None]
+    );
 }
 
 /// Asserts that some random scenario with uneven links is clean, but misses the deadline that `symptom` describes

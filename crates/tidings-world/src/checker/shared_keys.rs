@@ -2,64 +2,82 @@
 //!
 //! - S1: Every record was written by some node.
 //! - S2: A running node's records only grow, so no deleted key returns. A write beats all that its node had seen.
-//! - S7: A node becomes ready only with the map of an earlier ready holder, or with all that the live holders had
-//!   loaded. It never serves an empty map while it knows of a holder.
+//! - S7: A node becomes ready only with all that a ready holder had while the node was running, or with all that the
+//!   live holders had loaded. It never serves an empty store while it knows of a holder.
 //! - S9: A confirmed write has been stored by two nodes, on their disks if they have any.
-//! - L1: In the end, all nodes are ready and have one map, of which exactly three publish copies.
+//! - L1: In the end, all nodes are ready, have the same store, know three nodes with a copy, and have no unconfirmed
+//!   write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidings_core::internal::SimulatorHooks;
-use tidings_core::{Generation, Gossiper, MemberState, Moment, NodeId, SharedRecord, SharedWriteState};
+use tidings_core::{
+    Generation, Gossiper, MemberState, Moment, NameHash, NodeId, SharedBatch, SharedEntry, SharedWriteId,
+    SharedWriteState,
+};
 
 use super::{Checker, Promise, max_convergence_rounds};
-use crate::shared_keys::Records;
-use crate::sim_node::NodeIndex;
+use crate::shared_keys::{Rank, Records, rank};
+use crate::sim_node::{NodeIndex, SimNode};
 use crate::simulation::Simulation;
 
 const HOLDER_KEY: &str = "tidings/map/held";
-/// The changes that may have to spread one after another: a claim and a copy, the same for a repair, then
-/// endorsements, seals and resignations.
+/// The changes that may have to spread one after another: a holder's mark, the stores of unready nodes and their
+/// digests, readiness, and what a node brings back from its disk. Periodic digests are slower than gossip.
 const MAX_SUCCESSIVE_CHANGES: u32 = 7;
 
 #[derive(Debug, Default)]
 pub(super) struct SharedOracle {
-    written: BTreeSet<SharedRecord>,
+    written: BTreeSet<(NameHash, Rank)>,
     processes: BTreeMap<NodeIndex, Process>,
     /// All that each node has ever had on its disk or, if it has none, in its memory.
     stored: BTreeMap<NodeIndex, Records>,
     loaded: BTreeMap<(NodeId, Generation), Records>,
-    /// The maps with which nodes have become ready holders.
-    ready_maps: Vec<Records>,
 }
 
 #[derive(Debug, Default)]
 struct Process {
-    map: Records,
+    map: Arc<Records>,
     is_ready_holder: bool,
-    unconfirmed: Vec<SharedRecord>,
+    /// Until then, what each ready holder had when this process started, or when that holder became ready.
+    ready_maps: Vec<Arc<Records>>,
+    unconfirmed: Vec<(SharedWriteId, SharedEntry)>,
 }
 
 impl Checker {
-    pub(crate) fn on_shared_boot(&mut self, node_index: NodeIndex, core: &Gossiper) {
+    pub(crate) fn on_shared_boot(&mut self, node_index: NodeIndex, core: &Gossiper, nodes: &[SimNode]) {
         let map = Records::of(core);
         self.shared.loaded.insert((core.name().id(), core.generation()), map.clone());
         self.shared.stored.entry(node_index).or_default().merge(map.iter());
-        self.shared.processes.insert(node_index, Process { map, ..Process::default() });
+        self.shared.processes.retain(|other, _| nodes[other.0].core.is_some());
+        let ready_holders = self.shared.processes.values().filter(|process| process.is_ready_holder);
+        let ready_maps = ready_holders.map(|process| Arc::clone(&process.map)).collect();
+        self.shared
+            .processes
+            .insert(node_index, Process { map: map.into(), ready_maps, ..Process::default() });
     }
 
-    pub(crate) fn on_shared_write(&mut self, now: Moment, node_index: NodeIndex, record: &SharedRecord) {
-        self.shared.written.insert(record.clone());
-        let process = self.shared.processes.entry(node_index).or_default();
-        process.unconfirmed.push(record.clone());
-        if process.map.covers(record) {
-            let description = format_args!("the node's write {record:?} loses to one that it had seen");
-            self.record_violation(Promise::S2, now, node_index, description);
+    pub(crate) fn on_shared_write(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        id: SharedWriteId,
+        batch: &SharedBatch,
+    ) {
+        for entry in batch.records().cloned().map(SharedEntry::from) {
+            self.shared.written.insert((entry.hash(), rank(&entry)));
+            let process = self.shared.processes.entry(node_index).or_default();
+            process.unconfirmed.push((id, entry.clone()));
+            if process.map.covers(&entry) {
+                let description = format_args!("the node's write {entry:?} loses to one that it had seen");
+                self.record_violation(Promise::S2, now, node_index, description);
+            }
         }
     }
 
-    pub(crate) fn on_shared_save(&mut self, node_index: NodeIndex, records: &[SharedRecord]) {
+    pub(crate) fn on_shared_save(&mut self, node_index: NodeIndex, records: &[SharedEntry]) {
         self.shared.stored.entry(node_index).or_default().merge(records);
     }
 
@@ -80,21 +98,20 @@ impl SharedOracle {
         core: &Gossiper,
         process: &mut Process,
     ) -> Result<(), (Promise, String)> {
-        let previous = std::mem::replace(&mut process.map, Records::of(core));
+        let previous = std::mem::replace(&mut process.map, Records::of(core).into());
         let map = &process.map;
-        if let Some(record) = map.iter().find(|record| !self.written.contains(record)) {
-            return Err((Promise::S1, format!("the node has {record:?}, which nobody wrote")));
-        }
         if let Some(record) = map.first_missing(&previous) {
             return Err((Promise::S2, format!("the node has lost {record:?}")));
+        }
+        if let Some(record) = map.iter().find(|entry| !self.written.contains(&(entry.hash(), rank(entry)))) {
+            return Err((Promise::S1, format!("the node has {record:?}, which nobody wrote")));
         }
         if !core.config().durable {
             self.stored.entry(node_index).or_default().merge(map.iter());
         }
-        process.unconfirmed.retain(|record| core.shared_write_state(record) != SharedWriteState::Failed);
-        let is_confirmed =
-            |record: &mut SharedRecord| core.shared_write_state(record) == SharedWriteState::Confirmed;
-        for record in process.unconfirmed.extract_if(.., is_confirmed) {
+        process.unconfirmed.retain(|(id, _)| core.shared_batch_state(*id) != SharedWriteState::Failed);
+        let is_confirmed = |(id, _): &mut (_, _)| core.shared_batch_state(*id) == SharedWriteState::Confirmed;
+        for (_, record) in process.unconfirmed.extract_if(.., is_confirmed) {
             if self.stored.values().filter(|stored| stored.covers(&record)).count() < 2 {
                 return Err((
                     Promise::S9,
@@ -103,15 +120,21 @@ impl SharedOracle {
             }
         }
         if !process.is_ready_holder && core.check_shared_ready().is_ok() {
-            self.check_readiness(core, map).map_err(|description| (Promise::S7, description))?;
+            self.check_readiness(core, process).map_err(|description| (Promise::S7, description))?;
             process.is_ready_holder = map.iter().next().is_some();
-            self.ready_maps.extend(process.is_ready_holder.then(|| map.clone()));
+            if process.is_ready_holder {
+                process.ready_maps.clear();
+                for other in self.processes.values_mut().filter(|other| !other.is_ready_holder) {
+                    other.ready_maps.push(Arc::clone(map));
+                }
+            }
         }
         Ok(())
     }
 
-    fn check_readiness(&self, core: &Gossiper, map: &Records) -> Result<(), String> {
-        if self.ready_maps.iter().any(|ready_map| map.first_missing(ready_map).is_none()) {
+    fn check_readiness(&self, core: &Gossiper, process: &Process) -> Result<(), String> {
+        let map = &process.map;
+        if process.ready_maps.iter().any(|ready_map| map.first_missing(ready_map).is_none()) {
             return Ok(());
         }
         for (id, generation) in known_holders(core) {
@@ -169,7 +192,7 @@ impl Simulation {
         let keeper_count = if has_holder { statuses.len().min(3) } else { 0 };
         let mut all_records = Records::default();
         for &node in group {
-            all_records.merge(self.core(node).shared_records(""));
+            all_records.merge(Records::of(self.core(node)).iter());
         }
         statuses.iter().find_map(|(node, status)| {
             let core = self.core(*node);

@@ -156,6 +156,8 @@ impl<'a> ScenarioRunner<'a> {
         }
         for write in &scenario.shared_writes {
             runner.sim.enable_shared_keys();
+            // Scenarios are too short to reach the real limit.
+            runner.sim.max_named_tombstones = Some(2);
             runner.schedule_after(Some(write.at), ScheduledTask::WriteShared(write.clone()));
         }
         runner

@@ -22,6 +22,9 @@ pub struct SharedWrite {
     pub key: String,
     /// The length of the value. Without it, the key is deleted.
     pub bytes: Option<usize>,
+    /// With this, the write is one batch of that many keys, whose names are `key` and a number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u16>,
 }
 
 impl ScenarioRunner<'_> {
@@ -31,7 +34,10 @@ impl ScenarioRunner<'_> {
             self.sim.nodes.get(write.node).is_some_and(|node| node.core.is_some() && node.pause.is_none());
         if is_running && !self.nodes_of_other_clusters.contains_key(&node_index) {
             let value = write.bytes.map(|len| vec![b'x'; len]);
-            let result = self.sim.write_shared(node_index, &write.key, value.as_deref());
+            let numbered = |count| Vec::from_iter((0..count).map(|index| format!("{}{index}", write.key)));
+            let names = write.count.map_or_else(|| vec![write.key.clone()], numbered);
+            let writes = names.iter().map(|name| (name.as_str(), value.as_deref()));
+            let result = self.sim.write_shared_batch(node_index, writes);
             let name = if result.is_ok() { "writes of shared keys" } else { "refused writes of shared keys" };
             *self.action_counts.entry(name).or_default() += 1;
         }

@@ -193,7 +193,7 @@ impl Scenario {
                 return invalid_value_error("shared.key", &write.key.escape_debug(), error.to_string());
             }
             if let Some(bytes) = write.bytes.filter(|bytes| *bytes > SharedRecord::MAX_VALUE_LEN) {
-                return invalid_value_error("shared.bytes", &bytes, "it must be at most 64512");
+                return invalid_value_error("shared.bytes", &bytes, "it must be at most 524288");
             }
             validate_nodes("shared.node", &[write.node], node_count)?;
         }

@@ -87,10 +87,10 @@ impl Builder {
         self
     }
 
-    /// Sets whether the node takes part in the [shared keys](crate::shared). By default, it only relays them.
+    /// Sets whether the node takes part in the [shared keys](crate::shared). By default, it only relays recent
+    /// writes, unless it has [neighbours](Self::neighbours), which may depend on it for the rest.
     ///
-    /// A node that takes part holds the whole map, saves it in its data directory, and may become one of the three
-    /// nodes that publish it.
+    /// A node that takes part holds the whole store, and saves it in its data directory.
     #[must_use]
     pub fn shared_keys(mut self, is_enabled: bool) -> Self {
         self.has_shared_keys = is_enabled;

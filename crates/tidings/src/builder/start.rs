@@ -162,7 +162,9 @@ impl Builder {
         })
         .with_encryption(encryption, self.encryption == Encryption::Accept, description);
         let data_dir = self.data_dir.as_deref();
-        let shared = self.has_shared_keys.then(|| driver.enable_shared_keys(data_dir, self.are_seeds_hosts));
+        // Pulls do not pass through relays, and the neighbours may have no other path between them.
+        let takes_part = self.has_shared_keys || !self.neighbours.is_empty();
+        let shared = takes_part.then(|| driver.enable_shared_keys(data_dir, self.are_seeds_hosts));
         driver
             .with_installation(installation)
             .with_damage_report(damage)

@@ -14,14 +14,24 @@ const JOURNAL_RECORD_MAGIC: &[u8; 8] = b"tidings\x03";
 /// The size of a journal record's header and checksum, in bytes.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 28;
 
-/// Encodes a slot (a file that holds the full state): magic number, sequence number, body length, `body` and
+/// Encodes a slot (a file that holds the full state) in chunks: magic number, sequence number, body length, `body` and
 /// checksum. In the file, leftover bytes of an earlier, longer state may follow.
-pub(crate) fn encode_state_slot(sequence: u64, body: &[u8]) -> Vec<u8> {
-    let len = u32::try_from(body.len()).expect("an owner's state is far below 4 GiB");
-    let mut bytes = [&STATE_SLOT_MAGIC[..], &sequence.to_be_bytes(), &len.to_be_bytes(), body].concat();
-    let checksum = crc32fast::hash(&bytes);
-    bytes.extend_from_slice(&checksum.to_be_bytes());
-    bytes
+pub(crate) fn encode_state_slot(
+    sequence: u64,
+    body_len: usize,
+    body: impl IntoIterator<Item = Vec<u8>>,
+) -> impl Iterator<Item = Vec<u8>> {
+    let len = u32::try_from(body_len).expect("a state is far below 4 GiB");
+    let header = [&STATE_SLOT_MAGIC[..], &sequence.to_be_bytes(), &len.to_be_bytes()].concat();
+    let mut chunks = std::iter::once(header).chain(body);
+    let mut hasher = Some(crc32fast::Hasher::new());
+    std::iter::from_fn(move || {
+        let Some(chunk) = chunks.next() else {
+            return Some(hasher.take()?.finalize().to_be_bytes().to_vec());
+        };
+        hasher.as_mut()?.update(&chunk);
+        Some(chunk)
+    })
 }
 
 /// Decodes a slot (a file that holds the full state) into its sequence number and body. Returns `None` if the
@@ -246,7 +256,10 @@ pub(super) mod tests {
     #[test]
     fn slot_encoding_matches_golden_bytes() {
         let golden = b"tidings\x02\0\0\0\0\0\0\x01\x07\0\0\0\x04body\x52\x61\x54\x6b";
-        assert_eq!(encode_state_slot(0x107, b"body"), golden);
+        assert_eq!(
+            Vec::from_iter(encode_state_slot(0x107, 4, [b"bo".to_vec(), b"dy".to_vec()]).flatten()),
+            golden
+        );
         assert_eq!(decode_state_slot(&[golden, &b"left"[..]].concat()), Some((0x107, &b"body"[..])));
     }
 

@@ -3,10 +3,14 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::{fsync, permissions};
+
+const WRITE_BUFFER_BYTES: usize = 64 << 10;
+/// The syncs of other files can have to wait for all unsynced data.
+const MAX_UNSYNCED_BYTES: usize = 8 << 20;
 
 /// Access by name to the files of one directory. Tests substitute an in-memory disk that can fill up or lose
 /// power at any moment.
@@ -23,6 +27,16 @@ pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
     /// Overwrites a file in place, starting at `offset`, and returns once the bytes are durable. Creates the
     /// file if necessary. Never truncates, so that the file keeps the disk space that it once had.
     fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()>;
+
+    /// Like [`write`](Self::write), for more bytes than should be in memory at once.
+    fn write_chunks(
+        &self,
+        file: &str,
+        offset: usize,
+        chunks: &mut dyn Iterator<Item = Vec<u8>>,
+    ) -> io::Result<()> {
+        self.write(file, offset, &Vec::from_iter(chunks.flatten()))
+    }
 
     /// Overwrites the start of a file like [`write`](Self::write), but without syncing. The bytes survive a
     /// crash of the process, but a power cut may lose or tear them.
@@ -67,6 +81,26 @@ impl FileSystem for OsDirectory {
         file.seek(SeekFrom::Start(offset as u64))?;
         file.write_all(bytes)?;
         fsync::sync_data(&file)
+    }
+
+    fn write_chunks(
+        &self,
+        file: &str,
+        offset: usize,
+        chunks: &mut dyn Iterator<Item = Vec<u8>>,
+    ) -> io::Result<()> {
+        let mut file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, self.open_for_writing(file)?);
+        file.seek(SeekFrom::Start(offset as u64))?;
+        let mut unsynced_len = 0;
+        for chunk in chunks {
+            if unsynced_len >= MAX_UNSYNCED_BYTES {
+                fsync::sync_data(file.get_ref())?;
+                unsynced_len = 0;
+            }
+            file.write_all(&chunk)?;
+            unsynced_len += chunk.len();
+        }
+        fsync::sync_data(&file.into_inner()?)
     }
 
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {

@@ -12,10 +12,9 @@
 
 use std::io;
 
-use tidings_core::{SavedChanges, SavedState};
-
 use super::file_formats;
 use super::file_system::FileSystem;
+use super::state_format::StateFormat;
 
 pub(super) const JOURNAL_FILE: &str = "journal";
 pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
@@ -56,8 +55,10 @@ impl Journal {
         let current_len = files.len(JOURNAL_FILE)?;
         // A larger state takes longer to rewrite, so it gets a larger journal and is rewritten less often.
         let target_len = state_len.next_multiple_of(BLOCK_BYTES).max(MIN_JOURNAL_BYTES);
-        let has_target_len = current_len >= target_len
-            || files.write(JOURNAL_FILE, current_len, &vec![0; target_len - current_len]).is_ok();
+        let missing = (current_len..target_len).step_by(BLOCK_BYTES);
+        let mut zeros = missing.map(|offset| vec![0; BLOCK_BYTES.min(target_len - offset)]);
+        let has_target_len =
+            current_len >= target_len || files.write_chunks(JOURNAL_FILE, current_len, &mut zeros).is_ok();
         let file_len = if has_target_len { current_len.max(target_len) } else { current_len };
         let journal = Self {
             snapshot_sequence: sequence,
@@ -139,17 +140,17 @@ pub(super) fn zero_if_from_other_snapshot(
 /// records appear to be lost.
 ///
 /// `bytes` are the contents of the journal file, and `sequence` is the sequence number of `state`.
-pub(super) fn replay(
+pub(super) fn replay<S: StateFormat>(
     files: &dyn FileSystem,
     bytes: &[u8],
     sequence: u64,
-    state: SavedState,
-) -> (SavedState, JournalIntegrity) {
+    state: S,
+) -> (S, JournalIntegrity) {
     let mut remaining = bytes;
-    let mut changes: Vec<SavedChanges> = Vec::new();
+    let mut changes = Vec::new();
     let mut index = 0;
     while let Some(body) = file_formats::decode_journal_record(remaining, sequence, index)
-        && let Some(change) = file_formats::decode_changes(body)
+        && let Some(change) = S::decode_changes(body)
     {
         let padded_len = (file_formats::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
         remaining = remaining.get(padded_len..).unwrap_or_default();
@@ -178,7 +179,7 @@ pub(super) fn replay(
     } else {
         JournalIntegrity::Intact
     };
-    (state.with_changes(changes), integrity)
+    (state.apply(changes), integrity)
 }
 
 /// Returns whether the undecodable `bytes` start with the header of record `index`, and that record fits in

@@ -46,7 +46,7 @@ pub(crate) fn check_data_dir_usable(
         // A directory without a lock file has never been used.
         Ok(Ok(()) | Err(TryLockError::Error(_))) | Err(_) => {}
     }
-    let disk = Disk::unlocked(dir, name.clone());
+    let disk = <Disk>::unlocked(dir, name.clone());
     match disk.scan_state_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.node_name) {
         Some(owner) if owner != *name && former_name != Some(&owner) => {
             Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() })

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tidings_core::{Entry, Generation, Key, SavePayload, Value, Version};
+use tidings_core::{Entry, Generation, Key, SavePayload, SavedChanges, Value, Version};
 
 use super::fake::{DiskImage, FakeDisk};
 use super::file_formats::tests::{node_name, saved_state};
@@ -11,7 +11,7 @@ use super::journal::RECORD_COUNT_FILE;
 use super::*;
 
 fn open_fake_disk(fake_disk: &FakeDisk) -> (Disk, RecoveredState) {
-    Disk::from_files(Box::new(fake_disk.clone()), Path::new(""), &node_name(), None, None)
+    <Disk>::from_files(Box::new(fake_disk.clone()), Path::new(""), &node_name(), None, None)
         .expect("the disk opens whatever its contents")
 }
 
@@ -47,15 +47,15 @@ fn reopening_recovers_the_saved_state_and_peers() {
     let dir = tempfile::tempdir().unwrap();
     let peers = vec!["10.0.0.7:8434".parse().unwrap(), "[::1]:9".parse().unwrap()];
     {
-        let (disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
+        let (disk, recovered) = <Disk>::open(dir.path(), &node_name(), None).unwrap();
         assert!(recovered.saved_state.is_none() && recovered.peers.addresses.is_empty());
         for saved in states_of_three_incarnations(20_000) {
             disk.save(&saved).unwrap();
         }
         disk.save_addresses(PEER_ADDRESSES_FILE, &peers).unwrap();
-        assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
+        assert!(matches!(<Disk>::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     }
-    let (_disk, recovered) = Disk::open(dir.path(), &node_name(), None).unwrap();
+    let (_disk, recovered) = <Disk>::open(dir.path(), &node_name(), None).unwrap();
     assert_eq!(
         (recovered.saved_state, recovered.peers.addresses),
         (states_of_three_incarnations(0).pop(), peers)
@@ -66,16 +66,16 @@ fn reopening_recovers_the_saved_state_and_peers() {
 #[test]
 fn different_node_name_is_rejected_without_a_declared_rename() {
     let dir = tempfile::tempdir().unwrap();
-    Disk::open(dir.path(), &node_name(), None).unwrap().0.save(&saved_state()).unwrap();
+    <Disk>::open(dir.path(), &node_name(), None).unwrap().0.save(&saved_state()).unwrap();
     let other_name = NodeName::new("api-2").unwrap();
     assert!(
-        matches!(Disk::open(dir.path(), &other_name, None), Err(Error::DataDirOfAnother { owner, .. }) if owner == "api-1")
+        matches!(<Disk>::open(dir.path(), &other_name, None), Err(Error::DataDirOfAnother { owner, .. }) if owner == "api-1")
     );
-    let (disk, recovered) = Disk::open(dir.path(), &other_name, Some(&node_name())).unwrap();
+    let (disk, recovered) = <Disk>::open(dir.path(), &other_name, Some(&node_name())).unwrap();
     assert_eq!(recovered.saved_state.as_ref().map(|saved| saved.generation), Some(saved_state().generation));
     disk.save(&saved_state()).unwrap();
     drop(disk);
-    assert!(Disk::open(dir.path(), &other_name, None).is_ok(), "it is its own from then on");
+    assert!(<Disk>::open(dir.path(), &other_name, None).is_ok(), "it is its own from then on");
 }
 
 /// Cuts the power after every disk operation, with torn sectors, NULs in place of unsynced bytes, and lost
@@ -215,7 +215,7 @@ fn open_fails_only_if_both_state_files_are_unreadable() {
                 && states_of_three_incarnations(40)[..2].contains(&recovered.saved_state.unwrap())
         );
         fake_disk.set_unreadable(STATE_SLOT_FILES[1 - slot]);
-        let open_result = Disk::from_files(Box::new(fake_disk), Path::new(""), &node_name(), None, None);
+        let open_result = <Disk>::from_files(Box::new(fake_disk), Path::new(""), &node_name(), None, None);
         assert!(matches!(open_result, Err(Error::DataDir { .. })));
     }
 }
@@ -398,12 +398,10 @@ fn reports_no_damage_for_a_directory_without_a_journal() {
 fn ignores_a_stale_journal_record_count() {
     let mut image = image_with_journal_records();
     for slot in STATE_SLOT_FILES {
+        let body = file_formats::encode_state(&node_name(), &sample_state(6, 9, 9));
         image.insert(
             slot.to_owned(),
-            file_formats::encode_state_slot(
-                2,
-                &file_formats::encode_state(&node_name(), &sample_state(6, 9, 9)),
-            ),
+            file_formats::encode_state_slot(2, body.len(), [body]).flatten().collect(),
         );
     }
     assert_eq!(recover_version_and_damage(&image), (9, vec![]));
@@ -441,7 +439,7 @@ fn failed_journal_preallocation_is_not_reported_as_damage() {
 fn refuses_to_start_without_permission_to_read_the_journal() {
     let fake_disk = FakeDisk::from_image(&image_with_journal_records());
     fake_disk.fail_reads(JOURNAL_FILE, io::ErrorKind::PermissionDenied);
-    let error = Disk::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
+    let error = <Disk>::from_files(Box::new(fake_disk.clone()), Path::new("data"), &node_name(), None, None)
         .unwrap_err();
     assert_eq!(error.to_string(), "cannot use the data directory data: journal: permission denied");
     assert_eq!(fake_disk.images_after_power_cut(fake_disk.operation_count()), [image_with_journal_records()]);
@@ -520,7 +518,7 @@ fn journal_is_ignored_after_both_state_files_are_lost() {
 fn missing_state_files_are_reported_if_any_other_file_shows_use() {
     for survivor in [LOCK_FILE, JOURNAL_FILE, RECORD_COUNT_FILE, PEER_ADDRESSES_FILE] {
         let dir = tempfile::tempdir().unwrap();
-        let open = || Disk::open(dir.path(), &node_name(), None).unwrap();
+        let open = || <Disk>::open(dir.path(), &node_name(), None).unwrap();
         // A start that saves nothing leaves the directory new.
         drop(open());
         let (disk, recovered) = open();
@@ -568,7 +566,7 @@ fn a_save_restores_each_vanished_file_and_survives_a_power_cut() {
 /// Opens `dir` and saves a state in it, and then deletes all its files.
 #[cfg(unix)]
 fn open_and_empty(dir: &Path) -> Disk {
-    let disk = Disk::open(dir, &node_name(), None).unwrap().0;
+    let disk = <Disk>::open(dir, &node_name(), None).unwrap().0;
     disk.save_own_state(SavePayload::Whole(sample_state(5, 1, 9))).unwrap();
     for entry in fs::read_dir(dir).unwrap() {
         fs::remove_file(entry.unwrap().path()).unwrap();
@@ -582,7 +580,7 @@ fn an_emptied_directory_is_locked_again() {
     let dir = tempfile::tempdir().unwrap();
     let disk = open_and_empty(dir.path());
     disk.restore_own_state().unwrap();
-    assert!(matches!(Disk::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
+    assert!(matches!(<Disk>::open(dir.path(), &node_name(), None), Err(Error::DataDirInUse { .. })));
     assert!(!disk.has_vanished_files());
 }
 
@@ -592,13 +590,13 @@ fn saves_fail_while_another_node_has_taken_the_emptied_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk = open_and_empty(dir.path());
     let changes = sample_changes("key", 2, 9);
-    let other_disk = Disk::open(dir.path(), &node_name(), None).unwrap().0;
+    let other_disk = <Disk>::open(dir.path(), &node_name(), None).unwrap().0;
     let error = disk.save_own_state(SavePayload::Changes(changes.clone())).unwrap_err();
     assert!(error.to_string().contains("another node"), "{error}");
 
     drop(other_disk);
     disk.save_own_state(SavePayload::Changes(changes.clone())).unwrap();
     drop(disk);
-    let recovered = Disk::open(dir.path(), &node_name(), None).unwrap().1;
+    let recovered = <Disk>::open(dir.path(), &node_name(), None).unwrap().1;
     assert_eq!(recovered.saved_state, Some(sample_state(5, 1, 9).with_changes([changes])));
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tidings_core::{SavePayload, SavedChanges, SavedState};
 
+use super::state_format::StateFormat;
 use super::{DirectoryLock, Disk, JOURNAL_FILE, STATE_SLOT_FILES};
 
 /// What the files of the node's own state hold. It shares its keys and values with the protocol core, which hands
@@ -23,7 +24,7 @@ impl SavedCopy {
     }
 }
 
-impl Disk {
+impl<S: StateFormat> Disk<S> {
     /// Returns whether a file has been deleted since the last full save, so that the next save must be a full one.
     pub(crate) fn has_vanished_files(&self) -> bool {
         let is_missing =
@@ -38,7 +39,9 @@ impl Disk {
         }
         write_position.has_vanished_files
     }
+}
 
+impl Disk {
     /// Returns whether the files were written again since the last call. The lists of other nodes may be gone too.
     pub(crate) fn take_restored_flag(&self) -> bool {
         self.was_restored.swap(false, Ordering::Relaxed)

@@ -193,7 +193,7 @@ impl Driver {
         let (Some(disk), None) = (self.persistence.disk.clone(), &self.persistence.file_restore_task) else {
             return;
         };
-        let restore_shared_keys = self.shared_keys.file_restorer();
+        let restore_shared_keys = self.shared_keys.file_restorer(&self.core);
         let installation = self.installation.clone();
         let restore = move || {
             disk.restore_own_state().and(restore_shared_keys())?;

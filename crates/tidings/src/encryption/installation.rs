@@ -18,10 +18,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::{fmt, iter};
 
-use tidings_core::{Key, NodeName, SavedState};
+use tidings_core::{Key, NodeName, SavedState, SharedStore};
 
 use crate::disk::file_system::add_file_name_context;
-use crate::disk::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STATE_SLOT_FILES};
+use crate::disk::state_format::StateFormat;
+use crate::disk::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STATE_SLOT_FILES, STORE_FILES_DIR};
 use crate::disk::{file_formats, fsync, is_shared_map_dir, permissions};
 use crate::encryption::mode::Encryption;
 use crate::error::Error;
@@ -231,8 +232,12 @@ impl Installation {
     /// A deleted key counts, because its tombstone would delete the other installation's value.
     fn has_shared_keys(&self) -> bool {
         let dirs = self.data_dirs().into_iter().flat_map(|dir| subdirectories(&dir));
-        dirs.filter(|dir| dir.file_name().is_some_and(|name| is_shared_map_dir(&name.to_string_lossy())))
-            .any(|dir| may_have(&dir, |state| !state.entries.is_empty()))
+        dirs.filter(|dir| dir.file_name().is_some_and(|name| is_shared_map_dir(&name.to_string_lossy()))).any(
+            |dir| {
+                may_have(&dir.join(STORE_FILES_DIR), |store: &SharedStore| !store.is_empty())
+                    || may_have(&dir, |state: &SavedState| !state.entries.is_empty())
+            },
+        )
     }
 
     fn has_keys_or_peers(&self) -> bool {
@@ -269,7 +274,7 @@ impl Installation {
 }
 
 /// Returns whether the state that is saved in `dir` satisfies `condition`, or is too damaged to tell.
-fn may_have(dir: &Path, condition: impl Fn(&SavedState) -> bool) -> bool {
+fn may_have<S: StateFormat>(dir: &Path, condition: impl Fn(&S) -> bool) -> bool {
     // An inspection ignores whose state it is.
     let any_name = NodeName::new("any").expect("the name is valid");
     Disk::inspect_completed_writes(dir, any_name).map_or(true, |state| state.as_ref().is_some_and(condition))

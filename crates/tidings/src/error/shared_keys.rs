@@ -7,11 +7,14 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::Disabled => "start the node with `Builder::shared_keys(true)`",
         SharedError::Name => "choose a name such as config/color",
         SharedError::ValueTooLong { .. } => "store the data elsewhere and share its location, or split it",
-        SharedError::Full { .. } => {
-            "raise `max_keys` and `max_bytes` on all nodes, of which shared keys get an eighth; deleting keys frees \
-             bytes, but no names"
+        SharedError::Full { .. } => "delete keys that are no longer needed, or store large values elsewhere",
+        SharedError::NoNewNames { .. } => {
+            "reuse a deleted name, or move the keys to a new store (see docs/shared-keys.md, \"Start a new store\")"
         }
-        SharedError::Overgrown => "raise `max_keys` and `max_bytes` on all nodes, and restart them",
+        SharedError::PreviousRelease { .. } => {
+            "upgrade those nodes first; if they are gone for good, remove each with `tidings remove`"
+        }
+        SharedError::Overgrown => "delete keys at another node, and then restart this one",
         SharedError::Founding => "try again later, or check the node's seeds",
         SharedError::NotJoined => {
             "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \

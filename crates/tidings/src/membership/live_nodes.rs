@@ -202,7 +202,7 @@ impl LiveNode {
 }
 
 /// Iterates over the entries of `map` whose keys start with `prefix`, without visiting the others.
-pub(crate) fn entries_with_prefix<'a, K: Borrow<str> + Ord, V>(
+fn entries_with_prefix<'a, K: Borrow<str> + Ord, V>(
     map: &'a Map<K, V>,
     prefix: &str,
 ) -> impl Iterator<Item = (&'a K, &'a V)> {

@@ -304,7 +304,7 @@ fn hash_key(key: &str) -> u64 {
 pub async fn merge_saved(counters: &ExpiringCounters, node: &Node, data_dir: PathBuf) -> Result<(), Error> {
     let name = node.name().clone();
     let read = move || {
-        Disk::inspect_completed_writes(&data_dir, name)
+        <Disk>::inspect_completed_writes(&data_dir, name)
             .map_err(|source| Error::DataDir { path: data_dir, source })
     };
     let read_result = counters.0.runtime.run(async { tokio::task::spawn_blocking(read).await }).await?;

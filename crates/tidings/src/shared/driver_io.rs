@@ -1,30 +1,33 @@
 //! The driver's part of the shared keys: saves them on a blocking thread, and wakes those who wait for them.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use tidings_core::{Gossiper, SharedRecord, Time};
-use tokio::sync::watch;
+use tidings_core::{Gossiper, SharedEntry, SharedStore, SharedWriteId, SharedWriteState, Time};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::diagnostics::status_builder::DriverStats;
 use crate::runtime::clock::Clock;
 use crate::shared::link::SharedLink;
 use crate::shared::reader::SharedSnapshot;
-use crate::shared::store::{SavedMap, SharedStore};
+use crate::shared::store::{SavedMap, StoreFiles};
 use crate::shared::warnings::default_cluster_warning;
 use crate::shared::watchers::SharedWatchers;
 
 #[derive(Debug, Default)]
 pub(crate) struct SharedKeysIo {
     /// `None` without a data directory. Only blocking threads lock it.
-    store: Option<Arc<Mutex<SharedStore>>>,
+    files: Option<Arc<Mutex<StoreFiles>>>,
+    save_count: u64,
     pub(crate) save_task: Option<JoinHandle<io::Result<()>>>,
     has_last_save_failed: bool,
-    /// The intact records of a damaged map, until a peer has supplied the rest.
-    damaged_map_remains: Vec<SharedRecord>,
-    changes: watch::Sender<()>,
+    /// The intact entries of a damaged store, until a peer has supplied the rest.
+    damaged_map_remains: Vec<SharedEntry>,
+    /// The writers that wait to hear whether their batches have taken effect, in order.
+    pending_writes: VecDeque<(SharedWriteId, oneshot::Sender<bool>)>,
     snapshots: watch::Sender<SharedSnapshot>,
     watchers: Arc<SharedWatchers>,
     /// A warning to log once the node has a shared key.
@@ -40,22 +43,23 @@ impl SharedKeysIo {
         stats: &mut DriverStats,
         data_dir: Option<&Path>,
     ) -> SharedLink {
-        let store = data_dir.map(|dir| SharedStore::load(dir, &core.config().cluster));
-        let saved = store.as_ref().map_or(Some(Vec::new()), SharedStore::loaded_records);
+        let (files, saved) = match data_dir.map(|dir| StoreFiles::load(dir, &core.config().cluster)) {
+            Some((files, saved)) => (Some(files), saved),
+            None => (None, Some(SharedStore::default())),
+        };
         core.enable_shared_keys(now, saved);
-        if let Some(store) = &store {
-            self.damaged_map_remains = store.remains();
-            for warning in &store.warnings {
+        if let Some(files) = &files {
+            self.damaged_map_remains = files.remains.iter().flat_map(SharedStore::entries).collect();
+            for warning in &files.warnings {
                 tracing::warn!("{warning}");
             }
-            stats.custom_warnings.insert("tidings/shared".to_owned(), store.warnings.clone());
+            stats.custom_warnings.insert("tidings/shared".to_owned(), files.warnings.clone());
         }
-        let saved_map = store.as_ref().map_or(SavedMap::NoDataDir, |store| store.saved_map);
-        self.store = store.map(|store| Arc::new(Mutex::new(store)));
+        let saved_map = files.as_ref().map_or(SavedMap::NoDataDir, |files| files.saved_map);
+        self.files = files.map(|files| Arc::new(Mutex::new(files)));
         self.first_use_warning =
             default_cluster_warning(&core.config().cluster).filter(|_| !stats.is_encrypted());
         SharedLink {
-            progress: self.changes.subscribe(),
             snapshots: self.snapshots.subscribe(),
             watchers: Arc::downgrade(&self.watchers),
             saved_map,
@@ -65,38 +69,64 @@ impl SharedKeysIo {
     /// Adds what is left of a damaged map once the node is ready, because its peers' copies may be older.
     pub(crate) fn merge_remains_if_ready(&mut self, core: &mut Gossiper, clock: &mut Clock) {
         if !self.damaged_map_remains.is_empty() && core.check_shared_ready().is_ok() {
-            core.merge_saved_shared(clock.now(), &std::mem::take(&mut self.damaged_map_remains));
+            core.merge_saved_shared(clock.now(), std::mem::take(&mut self.damaged_map_remains));
         }
     }
 
+    /// Returns a channel that tells whether the batch `id`, which the core has just accepted, has taken effect.
+    pub(super) fn follow_write(&mut self, id: SharedWriteId) -> oneshot::Receiver<bool> {
+        let (sender, receiver) = oneshot::channel();
+        self.pending_writes.push_back((id, sender));
+        receiver
+    }
+
     pub(crate) fn flush(&mut self, core: &mut Gossiper) {
-        let updates = core.poll_shared_updates();
-        self.snapshots.send_if_modified(|snapshot| snapshot.update(core, &updates));
-        if !updates.is_empty() {
-            self.watchers.wake(&updates);
-            if let Some(warning) = self.first_use_warning.take() {
-                tracing::warn!("{warning}");
-            }
-        }
         if core.poll_shared_change() {
-            self.changes.send_replace(());
+            self.publish_changes(core);
         }
-        if let Some(records) = core.poll_shared_save()
-            && let Some(store) = self.store.clone()
+        while let Some(&(id, _)) = self.pending_writes.front()
+            && let state = core.shared_batch_state(id)
+            && state != SharedWriteState::Saving
+            && let Some((_, writer)) = self.pending_writes.pop_front()
         {
+            // The writer may have gone.
+            let _ = writer.send(state != SharedWriteState::Failed);
+        }
+        if let Some(save) = core.poll_shared_save()
+            && let Some(files) = self.files.clone()
+        {
+            self.save_count += 1;
             self.save_task = Some(tokio::task::spawn_blocking(move || {
-                store.lock().expect("saving does not panic").save(records)
+                files.lock().expect("saving does not panic").save(&save)
             }));
         }
     }
 
-    /// Returns a blocking function that saves the map again if its files have been deleted.
-    pub(crate) fn file_restorer(&self) -> impl FnOnce() -> io::Result<()> + use<> {
-        let store = self.store.clone();
-        // A running save restores the files itself, and may hang.
+    fn publish_changes(&mut self, core: &mut Gossiper) {
+        let previous = self.snapshots.send_replace(SharedSnapshot::of(core));
+        match core.poll_shared_updates() {
+            Some(updates) if updates.is_empty() => return,
+            Some(updates) => self.watchers.wake(&updates),
+            None => {
+                self.watchers.wake_all();
+                // Freeing a store that a large merge has replaced takes time.
+                tokio::task::spawn_blocking(move || drop(previous));
+            }
+        }
+        if let Some(warning) = self.first_use_warning.take() {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    /// Returns a blocking function that saves the store again if its files have been deleted.
+    pub(crate) fn file_restorer(&self, core: &Gossiper) -> impl FnOnce() -> io::Result<()> + use<> {
+        let files = self.files.clone().zip(core.savable_shared_store());
+        let save_count = self.save_count;
+        // A save that has begun since then restores the files itself, and may hang.
         move || {
-            let idle_store = store.as_ref().and_then(|store| store.try_lock().ok());
-            idle_store.map_or(Ok(()), |store| store.restore_vanished_files())
+            let Some((files, store)) = files else { return Ok(()) };
+            let idle_files = files.try_lock().ok().filter(|files| files.save_count == save_count);
+            idle_files.map_or(Ok(()), |files| files.restore_vanished_files(&store))
         }
     }
 

@@ -5,8 +5,8 @@ use crate::node::Node;
 use crate::services::drain::{ConfirmedNodes, DRAIN_ON_LEAVE_TIMEOUT};
 
 impl Node {
-    /// Gives the shared keys that this leaving node publishes time to reach its peers. Only a query proves that,
-    /// because a health receipt can overtake them.
+    /// Gives this leaving node's offers time to reach its peers, and waits until one has confirmed its store. Only a
+    /// query proves the former, because a health receipt can overtake the offers.
     pub(crate) async fn hand_over_shared_keys(&self) -> Result<(), Error> {
         if !self.run_in_driver(|driver, now| driver.core.begin_shared_handover(now)).await? {
             return Ok(());
@@ -14,7 +14,6 @@ impl Node {
         let confirmed = ConfirmedNodes::default();
         let hand_over = async {
             self.confirm_by_query(&confirmed, DRAIN_ON_LEAVE_TIMEOUT).await?;
-            // After a cluster's first write, the new keepers also need this node's endorsement.
             self.shared()?.wait_for_confirmations().await
         };
         tokio::select! {

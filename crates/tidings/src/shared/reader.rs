@@ -1,10 +1,8 @@
 //! A copy of the shared keys that any thread can read without calling the driver.
 
-use rpds::RedBlackTreeMapSync as Map;
-use tidings_core::{Gossiper, SharedError, SharedRecord, SharedUpdate};
+use tidings_core::{Gossiper, SharedError, SharedRecord, SharedStore, SharedWriteId};
 
 use crate::error::Error;
-use crate::membership::live_nodes::entries_with_prefix;
 use crate::readers::snapshot::SnapshotReader;
 
 /// An always up-to-date view of the shared keys. Created by [`SharedKeys::reader`](super::SharedKeys::reader).
@@ -35,46 +33,45 @@ pub struct SharedReader(pub(super) SnapshotReader<SharedSnapshot>);
 
 #[derive(Debug, Clone)]
 pub(crate) struct SharedSnapshot {
-    readiness: Result<(), SharedError>,
-    records: Map<String, SharedRecord>,
+    pub(super) readiness: Result<(), SharedError>,
+    pub(super) store: SharedStore,
+    pub(super) last_confirmed: SharedWriteId,
 }
 
 impl SharedReader {
     /// Returns the shared key `name`, or `None` if it does not exist.
     pub fn get(&self, name: &str) -> Result<Option<SharedRecord>, Error> {
         SharedRecord::validate(name, b"")?;
-        Ok(self.records()?.get(name).cloned())
+        Ok(self.store()?.record(name).filter(|record| !record.is_deleted()).cloned())
     }
 
     /// Returns the shared keys whose names begin with `prefix`, sorted by name.
     pub fn list(&self, prefix: &str) -> Result<Vec<SharedRecord>, Error> {
-        Ok(entries_with_prefix(&self.records()?, prefix).map(|(_, record)| record.clone()).collect())
+        Ok(self.store()?.records(prefix).filter(|record| !record.is_deleted()).cloned().collect())
     }
 
-    fn records(&self) -> Result<Map<String, SharedRecord>, Error> {
-        let snapshot = self.0.current()?;
-        snapshot.readiness?;
-        Ok(snapshot.records)
+    fn store(&self) -> Result<SharedStore, Error> {
+        Ok(self.0.current()?.into_ready_store()?)
     }
 }
 
 impl Default for SharedSnapshot {
     fn default() -> Self {
-        Self { readiness: Err(SharedError::Disabled), records: Map::default() }
+        let readiness = Err(SharedError::Disabled);
+        Self { readiness, store: SharedStore::default(), last_confirmed: SharedWriteId::default() }
     }
 }
 
 impl SharedSnapshot {
-    /// Catches up with `core`, which has just reported `updates`. Returns whether anything has changed.
-    pub(crate) fn update(&mut self, core: &Gossiper, updates: &[SharedUpdate]) -> bool {
-        for SharedUpdate { record, .. } in updates {
-            if record.is_deleted() {
-                self.records.remove_mut(record.name());
-            } else {
-                self.records.insert_mut(record.name().to_owned(), record.clone());
-            }
+    pub(super) fn of(core: &Gossiper) -> Self {
+        Self {
+            readiness: core.check_shared_ready(),
+            store: core.shared_store().cloned().unwrap_or_default(),
+            last_confirmed: core.last_confirmed_shared_batch(),
         }
-        let previous = std::mem::replace(&mut self.readiness, core.check_shared_ready());
-        previous != self.readiness || !updates.is_empty()
+    }
+
+    pub(super) fn into_ready_store(self) -> Result<SharedStore, SharedError> {
+        self.readiness.map(|()| self.store)
     }
 }

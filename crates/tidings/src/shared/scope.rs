@@ -1,6 +1,6 @@
 //! Reads of one key or of a prefix.
 
-use tidings_core::{Gossiper, SharedRecord};
+use tidings_core::{SharedRecord, SharedStore};
 
 /// The shared keys that a read concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,20 +17,19 @@ impl SharedScope {
         text
     }
 
-    pub(super) fn read(&self, core: &Gossiper) -> SharedListing {
+    pub(super) fn read(&self, store: &SharedStore) -> SharedListing {
         let exists = |record: &&SharedRecord| !record.is_deleted();
         let records = match self {
-            Self::Key(name) => core.shared_record(name).into_iter().filter(exists).cloned().collect(),
-            Self::Prefix(prefix) => core.shared_records(prefix).filter(exists).cloned().collect(),
+            Self::Key(name) => store.record(name).into_iter().filter(exists).cloned().collect(),
+            Self::Prefix(prefix) => store.records(prefix).filter(exists).cloned().collect(),
         };
-        let is_never_written = core.shared_records("").next().is_none();
-        SharedListing { records, index: self.index(core), is_never_written }
+        SharedListing { records, index: self.index(store), is_never_written: store.is_empty() }
     }
 
-    pub(super) fn index(&self, core: &Gossiper) -> u64 {
+    pub(super) fn index(&self, store: &SharedStore) -> u64 {
         match self {
-            Self::Key(name) => core.shared_key_index(name),
-            Self::Prefix(prefix) => core.shared_index(prefix),
+            Self::Key(name) => store.key_index(name),
+            Self::Prefix(prefix) => store.prefix_index(prefix),
         }
     }
 }
@@ -42,7 +41,7 @@ pub struct SharedListing {
     /// The keys, sorted by name. Deleted ones are left out.
     pub records: Vec<SharedRecord>,
     /// A number that rises whenever one of these keys changes. Each node counts for itself. Writing the same value and
-    /// flags again is no change.
+    /// flags again is no change. In a store with thousands of deletions, it can also rise without a change.
     pub index: u64,
     /// Whether the node has never seen any shared key, under any prefix. The cluster is then either new or has lost
     /// its keys, so do not replace a configuration or a backup with this listing.

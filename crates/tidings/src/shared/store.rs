@@ -1,24 +1,24 @@
-//! Saves the shared keys in a subdirectory of the data directory, which earlier releases leave alone.
+//! Saves the shared keys in a subdirectory of the data directory.
 //!
-//! The subdirectory has the same slots and journal as the node's own state. Its name contains a hash of the
-//! cluster's name, so a node that moves to another cluster does not bring its map along.
+//! The subdirectory's name contains a hash of the cluster's name, so a node that moves to another cluster does not
+//! bring its store along. The store has the same slots and journal as the node's own state, one level further down,
+//! where the previous release does not look.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use tidings_core::{Entry, NodeName, SavedChanges, SavedState, SharedRecord, Version};
+use tidings_core::{SharedRecord, SharedSave, SharedStore};
 
+use super::previous_files;
+use crate::disk::state_format::store_owner;
 use crate::disk::{
-    Disk, FileSystem as _, OsDirectory, RecoveredState, SHARED_MAP_DIR_PREFIX as DIR_PREFIX, fsync,
+    Disk, FileSystem as _, OsDirectory, SHARED_MAP_DIR_PREFIX as DIR_PREFIX, STORE_FILES_DIR, fsync,
     permissions,
 };
 use crate::error::Error;
 
-/// The file that keeps the remains of a damaged map from passing for the whole map, until a complete one is saved.
+/// The file that keeps the remains of a damaged store from passing for the whole, until a complete one is saved.
 const DAMAGE_MARKER: &str = "damaged";
-/// The version of every saved entry. Records have their own order.
-const VERSION: Version = Version(1);
 
 /// What a node found of the shared keys in its data directory. Of several findings, the last in this list counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,23 +36,24 @@ pub enum SavedMap {
 }
 
 #[derive(Debug)]
-pub(crate) struct SharedStore {
+pub(crate) struct StoreFiles {
     pub(crate) saved_map: SavedMap,
     dir: PathBuf,
     /// `None` until there is something to load or to save.
-    disk: Option<Disk>,
-    records: BTreeMap<String, SharedRecord>,
-    /// Whether the directory had a map that could not be loaded whole.
-    has_lost_map: bool,
-    /// Whether the saved records are only the remains of a damaged map.
+    disk: Option<Disk<SharedStore>>,
+    /// What was intact in a store that could not be loaded whole.
+    pub(crate) remains: Option<SharedStore>,
+    /// Whether the saved entries are only the remains of a damaged store.
     is_incomplete: bool,
+    /// The number of saves that have begun.
+    pub(crate) save_count: u64,
     /// What the operator should know about the files that were found at startup.
     pub(crate) warnings: Vec<String>,
 }
 
-impl SharedStore {
-    /// Loads the map of `cluster`. No fault of the map keeps the node from starting.
-    pub(crate) fn load(data_dir: &Path, cluster: &str) -> Self {
+impl StoreFiles {
+    /// Loads the store of `cluster`, which is `None` if it is lost. No fault of it keeps the node from starting.
+    pub(crate) fn load(data_dir: &Path, cluster: &str) -> (Self, Option<SharedStore>) {
         let dir = map_dir(data_dir, cluster);
         let warnings = other_maps(data_dir, &dir).map(|other| {
             format!(
@@ -64,62 +65,39 @@ impl SharedStore {
         let warnings: Vec<_> = warnings.collect();
         let own_map = if dir.exists() { SavedMap::Present } else { SavedMap::Absent };
         let saved_map = if warnings.is_empty() { own_map } else { SavedMap::OtherCluster };
-        let mut store = Self {
-            saved_map,
-            dir,
-            disk: None,
-            records: BTreeMap::new(),
-            has_lost_map: false,
-            is_incomplete: false,
-            warnings,
-        };
-        if store.dir.exists()
-            && let Err(error) = store.open()
-        {
-            store.has_lost_map = true;
-            store.saved_map = SavedMap::Damaged;
-            store
+        let mut files =
+            Self { saved_map, dir, disk: None, remains: None, is_incomplete: false, save_count: 0, warnings };
+        let opened = if files.dir.exists() { files.open() } else { Ok(Some(SharedStore::default())) };
+        let store = opened.unwrap_or_else(|error| {
+            files.remains = Some(SharedStore::default());
+            files.saved_map = SavedMap::Damaged;
+            files
                 .warnings
                 .push(format!("cannot load the saved shared keys ({error}): check the disk, then restart"));
+            None
+        });
+        (files, store)
+    }
+
+    /// Carries out `save`. The cost does not depend on the size of the store, unless the journal is full.
+    pub(crate) fn save(&mut self, save: &SharedSave) -> io::Result<()> {
+        self.save_count += 1;
+        if self.disk.is_none() && self.remains.is_none() {
+            self.open_empty()?;
         }
-        store
-    }
-
-    /// Returns the loaded records, or `None` if they are lost.
-    pub(crate) fn loaded_records(&self) -> Option<Vec<SharedRecord>> {
-        (!self.has_lost_map).then(|| self.records.values().cloned().collect())
-    }
-
-    /// Returns the intact records of a damaged map, and nothing for any other map.
-    pub(crate) fn remains(&self) -> Vec<SharedRecord> {
-        if self.has_lost_map { self.records.values().cloned().collect() } else { Vec::new() }
-    }
-
-    /// Adds `records` to the saved map. The cost does not depend on the size of the map, unless the journal is full.
-    pub(crate) fn save(&mut self, mut records: Vec<SharedRecord>) -> io::Result<()> {
-        // Records that appeared only now would stay hidden from the node.
-        if self.disk.is_none() && !self.has_lost_map {
-            self.open().map_err(io::Error::other)?;
-        }
-        self.restore_vanished_files()?;
+        self.restore_vanished_files(save.before())?;
         let disk =
             self.disk.as_ref().ok_or_else(|| io::Error::other("they could not be loaded at the start"))?;
-        // A node saves nothing until it has a peer's copy or an import, but a retry can be empty.
-        let completes_map = self.is_incomplete && !records.is_empty();
-        records.sort_unstable();
-        records.retain(|record| self.records.get(record.name()) < Some(record));
-        let changes = by_name(records);
-        if disk.save_changes(&SavedChanges { state: to_state(&changes), dropped: Vec::new() }).is_err() {
-            let mut all_records = self.records.clone();
-            all_records.extend(changes.clone());
-            if let Err(error) = disk.save(&to_state(&all_records)) {
-                // One of the two copies may be complete, and would apply the refused writes at the next start.
-                let _ = disk.save(&to_state(&self.records));
-                return Err(error);
-            }
+        let changes = save.changes().map(|changes| changes.cloned().collect());
+        if changes.is_none_or(|changes| disk.save_changes(&changes).is_err())
+            && let Err(error) = self.save_all(disk, save.after())
+        {
+            // One of the two copies may be complete, and would apply the refused writes at the next start.
+            let _ = self.save_all(disk, save.before().clone());
+            return Err(error);
         }
-        self.records.extend(changes);
-        if completes_map {
+        // A node saves nothing until it has a peer's copy or an import, but a retry can be empty.
+        if self.is_incomplete && !save.is_empty() {
             // If this fails, the next start only waits for a copy again.
             let files = OsDirectory(self.dir.clone());
             self.is_incomplete = files.remove(DAMAGE_MARKER).and_then(|()| files.sync_directory()).is_err();
@@ -127,41 +105,57 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Saves the whole map again if any of its files has been deleted.
-    pub(crate) fn restore_vanished_files(&self) -> io::Result<()> {
+    /// Saves `store` if any of the files has been deleted. It must have all that they had.
+    pub(crate) fn restore_vanished_files(&self, store: &SharedStore) -> io::Result<()> {
         let Some(disk) = self.disk.as_ref().filter(|disk| disk.has_vanished_files()) else { return Ok(()) };
         // The data directory itself is not created, because it may belong on a volume that is no longer mounted.
-        if !self.dir.exists() {
-            permissions::private_dir().create(&self.dir)?;
-            self.dir.parent().map_or(Ok(()), fsync::sync_dir)?;
+        for dir in [self.dir.clone(), self.dir.join(STORE_FILES_DIR)].into_iter().filter(|dir| !dir.exists())
+        {
+            permissions::private_dir().create(&dir)?;
+            dir.parent().map_or(Ok(()), fsync::sync_dir)?;
         }
-        self.save_all(disk)
+        self.save_all(disk, store.clone())
     }
 
-    fn save_all(&self, disk: &Disk) -> io::Result<()> {
+    fn save_all(&self, disk: &Disk<SharedStore>, mut store: SharedStore) -> io::Result<()> {
         if self.is_incomplete {
             let files = OsDirectory(self.dir.clone());
             files.write(DAMAGE_MARKER, 0, b"")?;
             files.sync_directory()?;
         }
-        disk.save(&to_state(&self.records))
+        store.extend(self.remains.iter().flat_map(SharedStore::entries));
+        disk.save(&store)
     }
 
-    /// Opens the directory. What is left of a damaged map is not used alone, because the node would deny the
-    /// lost keys. It is saved again beside the marker, so that deleting the marker accepts the loss.
-    fn open(&mut self) -> Result<(), Error> {
-        let (disk, RecoveredState { saved_state, damage, .. }) = Disk::open(&self.dir, &owner_name(), None)?;
-        // The warning below names the right remedy.
-        if !damage.is_state_missing() {
-            damage.log();
+    /// Creates the directory for the first save.
+    fn open_empty(&mut self) -> io::Result<()> {
+        // Keys that appeared only now are hidden from the node, but must not be overwritten.
+        if let Some(store) = self.open().map_err(io::Error::other)?.filter(|store| !store.is_empty()) {
+            self.remains = Some(store);
         }
-        let is_damaged = is_marked_as_damaged(&self.dir)
-            || saved_state.is_none() && disk.has_been_used()
-            || !damage.lost_write_warnings().is_empty();
-        self.records = by_name(to_records(saved_state.unwrap_or_default()));
-        if is_damaged {
+        Ok(())
+    }
+
+    /// Opens the directory, and returns the store unless it is damaged. The remains are not used alone, because the
+    /// node would deny the lost keys. They are saved again beside the marker, so that deleting it accepts the loss.
+    fn open(&mut self) -> Result<Option<SharedStore>, Error> {
+        let (disk, recovered) =
+            Disk::<SharedStore>::open(&self.dir.join(STORE_FILES_DIR), &store_owner(), None)?;
+        // The warning below names the right remedy.
+        if !recovered.damage.is_state_missing() {
+            recovered.damage.log();
+        }
+        let mut is_damaged = is_marked_as_damaged(&self.dir) || recovered.has_lost_writes(&disk);
+        let has_migrated = recovered.saved_state.is_some();
+        let mut store = recovered.saved_state.unwrap_or_default();
+        if previous_files::exist(&self.dir) {
+            let (previous, is_previous_damaged) = previous_files::recover(&self.dir)?;
+            store.extend(previous.entries());
+            is_damaged |= is_previous_damaged && !has_migrated;
+        }
+        let store = if is_damaged {
             self.saved_map = SavedMap::Damaged;
-            self.has_lost_map = true;
+            self.remains = Some(store);
             self.is_incomplete = true;
             self.warnings.push(format!(
                 "the shared keys in {} were damaged, so writes that no other node has are lost: check the disk, get \
@@ -171,42 +165,52 @@ impl SharedStore {
                 self.dir.join(DAMAGE_MARKER).display()
             ));
             // If this fails, the next start reports the damage again.
-            let _ = self.save_all(&disk);
-        }
+            let _ = self.save_all(&disk, SharedStore::default());
+            None
+        } else {
+            Some(store)
+        };
         self.disk = Some(disk);
-        Ok(())
+        Ok(store)
     }
 }
 
 /// Returns the records in the `shared-` directory `dir`, which stays as it is. Fails if any may be missing.
 pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
-    refuse_if_marked(dir)?;
     let is_named_like_map =
         dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIR_PREFIX));
-    let records = match Disk::inspect(dir, owner_name()) {
-        Ok(state) => to_records(state),
-        // Any other directory would be reported as a damaged map.
-        Err(error) if error.kind() == io::ErrorKind::InvalidData && !is_named_like_map => Vec::new(),
-        Err(error) => return Err(error),
+    let store = match inspect(dir) {
+        // Any other directory would be reported as a damaged store.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && !is_named_like_map => {
+            SharedStore::default()
+        }
+        result => result?,
     };
-    if records.is_empty() {
+    if store.is_empty() {
         return Err(io::Error::other(
             "it has no readable shared keys, which are saved in a directory named `shared-…`",
         ));
     }
-    Ok(records)
+    Ok(store.records("").cloned().collect())
 }
 
-/// Returns the records of `cluster` in the data directory of another node, which may be running.
-pub(super) fn read_records_of_other_node(data_dir: &Path, cluster: &str) -> Result<Vec<SharedRecord>, Error> {
+/// Returns the store of `cluster` in the data directory of another node, which may be running.
+pub(super) fn read_store_of_other_node(data_dir: &Path, cluster: &str) -> Result<SharedStore, Error> {
     let dir = map_dir(data_dir, cluster);
+    inspect(&dir).map_err(|source| Error::DataDir { path: dir, source })
+}
+
+fn inspect(dir: &Path) -> io::Result<SharedStore> {
+    let store =
+        match Disk::<SharedStore>::inspect_completed_writes(&dir.join(STORE_FILES_DIR), store_owner())? {
+            Some(mut store) => {
+                store.extend(previous_files::inspect(dir).unwrap_or_default().entries());
+                store
+            }
+            None => previous_files::inspect(dir)?,
+        };
     // The marker is written before the remains are saved, so it is checked after they are read.
-    match Disk::inspect_completed_writes(&dir, owner_name())
-        .and_then(|state| refuse_if_marked(&dir).map(|()| state))
-    {
-        Ok(state) => Ok(state.map(to_records).unwrap_or_default()),
-        Err(source) => Err(Error::DataDir { path: dir, source }),
-    }
+    refuse_if_marked(dir).map(|()| store)
 }
 
 fn is_marked_as_damaged(dir: &Path) -> bool {
@@ -226,32 +230,8 @@ fn map_dir(data_dir: &Path, cluster: &str) -> PathBuf {
     data_dir.join(format!("{DIR_PREFIX}{:08x}", crc32fast::hash(cluster.as_bytes())))
 }
 
-/// The map belongs to no node, so it stays valid if its node is renamed.
-fn owner_name() -> NodeName {
-    NodeName::new("shared").expect("the name is valid")
-}
-
 fn other_maps(data_dir: &Path, own_dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
     let maps = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
     maps.map(|entry| entry.path()).filter(move |path| path != own_dir && path.is_dir())
-}
-
-fn by_name(records: Vec<SharedRecord>) -> BTreeMap<String, SharedRecord> {
-    let mut by_name = BTreeMap::new();
-    by_name.extend(records.into_iter().map(|record| (record.name().to_owned(), record)));
-    by_name
-}
-
-fn to_state(records: &BTreeMap<String, SharedRecord>) -> SavedState {
-    let entries = records
-        .values()
-        .map(SharedRecord::encode)
-        .map(|(key, value)| (key, Entry::new(Some(value), VERSION)));
-    SavedState { max: VERSION, entries: entries.collect(), ..SavedState::default() }
-}
-
-fn to_records(state: SavedState) -> Vec<SharedRecord> {
-    let entries = state.entries.into_iter();
-    entries.filter_map(|(key, entry)| SharedRecord::decode(key, entry.value?)).collect()
 }

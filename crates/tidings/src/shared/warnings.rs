@@ -5,7 +5,7 @@ use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus};
 use crate::DEFAULT_CLUSTER;
 use crate::error::shared_keys::suggest_fix;
 
-/// The gossip rounds that a new keeper or a new node gets before its state causes a warning.
+/// The gossip rounds that a new node gets before its state causes a warning.
 const GRACE_ROUNDS: u64 = 10;
 
 /// Returns a warning for users of shared keys if `cluster` is the default name. It is meant for unencrypted clusters,
@@ -18,7 +18,7 @@ pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
     )
 }
 
-/// Tracks how long the shared keys have been incomplete, so that ordinary changes of keepers cause no warning.
+/// Tracks how long the shared keys have been incomplete, so that ordinary restarts cause no warning.
 #[derive(Debug, Default)]
 pub(crate) struct SharedWarnings {
     sampled_in_round: Option<Heartbeat>,
@@ -40,6 +40,8 @@ impl SharedWarnings {
         let warnings = [
             incompleteness_warning(&status).filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
             size_warning(&status),
+            names_warning(&status),
+            left_behind_warning(&status),
             status.is_disk_failing.then(|| disk_warning.to_owned()),
         ];
         warnings.into_iter().flatten().collect()
@@ -53,7 +55,7 @@ fn incompleteness_warning(status: &SharedStatus) -> Option<String> {
         Some(error) => Some(format!("{error}: {}", suggest_fix(error)?)),
         None => (status.missing_copies > 0).then(|| {
             format!(
-                "the shared keys have only {} of {} copies: check the disks and the limits of the other nodes",
+                "the shared keys have only {} of {} copies: check the status of the other nodes",
                 status.keepers.len(),
                 status.keepers.len() + status.missing_copies
             )
@@ -62,13 +64,32 @@ fn incompleteness_warning(status: &SharedStatus) -> Option<String> {
 }
 
 fn size_warning(&SharedStatus { size, limit, is_overgrown, .. }: &SharedStatus) -> Option<String> {
-    let is_nearly_full = |used: usize, limit: usize| used > 0 && used >= limit - limit / 10;
-    let state = if is_overgrown { "too large for this node to pass on" } else { "full or nearly full" };
+    let is_nearly_full = |used: usize, limit: usize| used >= limit - limit / 10;
+    let state = if is_overgrown { "too large for this node to hold" } else { "full or nearly full" };
     (is_overgrown || is_nearly_full(size.keys, limit.keys) || is_nearly_full(size.bytes, limit.bytes)).then(|| {
         format!(
-            "the shared keys are {state}, with {} of {} names and {} of {} bytes: raise `max_keys` and `max_bytes` \
-             on all nodes",
+            "the shared keys are {state}, with {} of {} keys and {} of {} bytes: delete keys that are no longer needed",
             size.keys, limit.keys, size.bytes, limit.bytes
+        )
+    })
+}
+
+fn names_warning(&SharedStatus { names, max_names, .. }: &SharedStatus) -> Option<String> {
+    (names >= max_names / 2).then(|| {
+        format!(
+            "the shared keys have had {names} of the {max_names} names that a store takes in its life: reuse names, or \
+             see docs/shared-keys.md, \"Start a new store\""
+        )
+    })
+}
+
+fn left_behind_warning(status: &SharedStatus) -> Option<String> {
+    let names: Vec<_> = status.left_behind.iter().map(ToString::to_string).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the shared keys have outgrown Tidings 0.1.5, so they are missing or incomplete on {}: upgrade or remove \
+             those nodes",
+            names.join(", ")
         )
     })
 }

@@ -52,6 +52,13 @@ impl SharedWatchers {
         }
     }
 
+    pub(crate) fn wake_all(&self) {
+        let senders = self.lock();
+        for sender in senders.by_key.values().chain(senders.by_prefix.values()) {
+            sender.send_replace(());
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Senders> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -27,7 +27,7 @@ use crate::test_run::sleep_secs;
 
 const AGENT_COUNT: u8 = 3;
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
-/// Each client overwrites this many shared keys in turn, because the store has room for only 2,048.
+/// Each client overwrites this many shared keys in turn, because the previous release has room for only 2,048.
 const SHARED_KEY_COUNT: usize = 500;
 const SERVICE_PORT: u16 = 8080;
 

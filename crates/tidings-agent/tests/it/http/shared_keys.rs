@@ -64,7 +64,7 @@ fn refused_writes_change_nothing() {
     for name in ["", "%0A", "/a", &"k".repeat(241)] {
         ann.request("PUT", &format!("/v1/shared/{name}"), b"2").assert_problem_json(400, "bad-key");
     }
-    ann.request("PUT", "/v1/shared/flags/a", &vec![0; 64_513]).assert_problem_json(413, "too-large");
+    ann.request("PUT", "/v1/shared/flags/a", &vec![0; 524_289]).assert_problem_json(413, "too-large");
     ann.request("PUT", "/v1/kv/@self/tidings/shared/flags/a", b"2").assert_problem_json(400, "bad-key");
     let (_dir, file) = write_temp_file("bad.json", r#"{"keys": [{"key": "b", "value": "1"}, {"key": "c"}]}"#);
     ann.run_cli(&["shared", "import", &file]).assert_failed(1, "\"c\" needs a string");
@@ -74,17 +74,17 @@ fn refused_writes_change_nothing() {
 #[test]
 fn full_map_is_reported_and_names_the_fix() {
     let agent = Agent::start("ann", &[]);
-    let put = |index| agent.request("PUT", &format!("/v1/shared/{index}"), &vec![0; 64_512]);
-    assert!((0..16).all(|index| put(index).status == 200));
-    put(16).assert_problem_json(507, "no-room");
+    let put = |index| agent.request("PUT", &format!("/v1/shared/{index}"), &vec![0; 524_288]);
+    assert!((0..127).all(|index| put(index).status == 200));
+    put(127).assert_problem_json(507, "no-room");
     assert!(
         agent.get_json("/v1/status")["reasons"][0]
             .as_str()
             .unwrap()
-            .contains("raise `max_keys` and `max_bytes`")
+            .contains("delete keys that are no longer needed")
     );
     agent.run_cli_ok(&["shared", "delete", "0"]);
-    assert_eq!(put(16).status, 200);
+    assert_eq!(put(127).status, 200);
 }
 
 #[test]

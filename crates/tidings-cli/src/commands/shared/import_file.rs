@@ -1,13 +1,14 @@
 //! Reads the input of `tidings shared import`: an export of Tidings or Consul, or a saved map.
 
+use std::fs::File;
 use std::path::Path;
 
 use serde::Deserialize;
 use tidings::internal::shared::read_saved_records;
 use tidings::shared::SharedRecord;
 use tidings_api::bodies::ValueBody;
-use tidings_api::bodies::shared_keys::{ImportedKeyBody, SharedImportBody, SharedKeyBody};
-use tidings_api::user_input::{decode_text_file, read_file, read_limited};
+use tidings_api::bodies::shared_keys::{ImportedKeyBody, MAX_IMPORT_BYTES, SharedImportBody, SharedKeyBody};
+use tidings_api::user_input::{decode_text_file, read_within};
 
 /// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list
 /// could pass for base64.
@@ -23,7 +24,11 @@ pub(super) fn read(path: &Path) -> Result<SharedImportBody, String> {
     if path.is_dir() {
         return read_directory(path);
     }
-    let bytes = if path == Path::new("-") { read_limited(std::io::stdin()) } else { read_file(path) };
+    let bytes = if path == Path::new("-") {
+        read_within(std::io::stdin(), MAX_IMPORT_BYTES)
+    } else {
+        File::open(path).and_then(|file| read_within(file, MAX_IMPORT_BYTES))
+    };
     let text = decode_text_file(bytes.map_err(|error| error.to_string())?)?;
     let describe = |error| format!("it is not an export ({error})");
     if !text.trim_start().starts_with('[') {

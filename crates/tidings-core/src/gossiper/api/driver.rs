@@ -175,6 +175,9 @@ impl Gossiper {
             self.advance_health_notices(now);
             self.program_kernel(now).advance_queries();
             self.announce_leave(now);
+            if let Some(shared) = &mut self.programs.shared {
+                shared.run_slice(now);
+            }
         }
         self.end_call(now);
     }

@@ -50,6 +50,9 @@ pub struct BookkeepingStats {
 
 /// The methods of [`Gossiper`] for simulators and invariant checkers.
 pub trait SimulatorHooks {
+    /// Makes this node compact the tombstones of shared keys once more than `count` have names.
+    fn limit_named_tombstones(&mut self, count: usize);
+
     /// Returns how many gossip rounds this node has run since it started, broken down by the kind of partner
     /// contacted.
     #[must_use]
@@ -110,6 +113,12 @@ pub trait SimulatorHooks {
 }
 
 impl SimulatorHooks for Gossiper {
+    fn limit_named_tombstones(&mut self, count: usize) {
+        if let Some(shared) = &mut self.programs.shared {
+            shared.max_named_tombstones = count;
+        }
+    }
+
     fn round_targets(&self) -> RoundTargets {
         self.rounds.targets
     }

@@ -1,21 +1,23 @@
 //! The reserved entries in which a participant states its role. Readers ignore unknown flags and further bytes.
 
-use super::record::published_value;
 use crate::state::replica::Replica;
-use crate::types::key_value::{Key, Value};
+use crate::types::key_value::{Entry, Key, Lifetime, Value};
 use crate::types::node_name::NodeId;
-use crate::types::version::Generation;
+use crate::types::time::Moment;
 
 pub(super) const HEADER_KEY: &str = "tidings/map/role";
-pub(super) const SEAL_KEY: &str = "tidings/map/seal";
-pub(super) const ENDORSEMENTS_KEY: &str = "tidings/map/endorsed";
+
+const HAS_DISK: u8 = 1;
+const HAS_LOST_MAP: u8 = 8;
+const CAN_PULL: u8 = 16;
+const IS_READY_HOLDER: u8 = 32;
+const IS_AVAILABLE: u8 = 64;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Announcement {
-    /// `None` if the node has departed, or only relays the map.
+    /// `None` if the node has departed, or only relays offers.
     pub header: Option<Header>,
     pub mark: Option<Mark>,
-    pub seal: Option<Seal>,
 }
 
 /// The entry by which a node says that it is a holder.
@@ -28,19 +30,15 @@ pub(super) struct Mark {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Header {
     pub has_disk: bool,
-    pub is_keeper: bool,
-    /// Whether the node is staying, and can save and publish the map.
-    pub is_available: bool,
-    /// Whether the node found its saved map damaged, and has no other copy yet.
+    /// Whether the node found its saved store damaged, and has no other copy yet.
     pub has_lost_map: bool,
-}
-
-/// The entry that follows a keeper's copy.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Seal {
-    pub checksum: u64,
-    /// Whether the copy has everything with which the keeper became a ready holder.
-    pub is_ready: bool,
+    /// Whether the node understands the store's messages, which the previous release does not.
+    pub can_pull: bool,
+    pub is_ready_holder: bool,
+    /// Whether the node is staying, and can save.
+    pub is_available: bool,
+    /// A recent digest of a node that is not ready, unless its store is empty.
+    pub digest: Option<u64>,
 }
 
 impl Announcement {
@@ -48,32 +46,42 @@ impl Announcement {
         Self {
             header: published_value(replica, HEADER_KEY).and_then(Header::decode),
             mark: published_value(replica, Key::SHARED_HOLDER_KEY).map(Mark::decode),
-            seal: published_value(replica, SEAL_KEY).and_then(Seal::decode),
         }
     }
 }
 
 impl Header {
-    /// Returns a key that is lowest for the node that should be a keeper first.
+    /// Returns a key that is lowest for the node that should confirm writes first.
     pub(super) fn rank(self, id: NodeId) -> (bool, NodeId) {
         (!self.has_disk, id)
     }
 
+    pub(super) fn can_confirm(self) -> bool {
+        self.is_ready_holder && self.is_available
+    }
+
     pub(super) fn encode(self) -> Value {
-        let flags = u8::from(self.has_disk)
-            | u8::from(self.is_keeper) << 1
-            | u8::from(self.is_available) << 2
-            | u8::from(self.has_lost_map) << 3;
-        [flags].into()
+        let flags = [
+            (HAS_DISK, self.has_disk),
+            (HAS_LOST_MAP, self.has_lost_map),
+            (CAN_PULL, self.can_pull),
+            (IS_READY_HOLDER, self.is_ready_holder),
+            (IS_AVAILABLE, self.is_available),
+        ];
+        let mut bytes = vec![flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()];
+        bytes.extend(self.digest.into_iter().flat_map(u64::to_be_bytes));
+        bytes.into()
     }
 
     fn decode(value: &Value) -> Option<Self> {
-        let flags = value.first()?;
+        let (flags, rest) = value.split_first()?;
         Some(Self {
-            has_disk: flags & 1 != 0,
-            is_keeper: flags & 2 != 0,
-            is_available: flags & 4 != 0,
-            has_lost_map: flags & 8 != 0,
+            has_disk: flags & HAS_DISK != 0,
+            has_lost_map: flags & HAS_LOST_MAP != 0,
+            can_pull: flags & CAN_PULL != 0,
+            is_ready_holder: flags & IS_READY_HOLDER != 0,
+            is_available: flags & IS_AVAILABLE != 0,
+            digest: rest.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)),
         })
     }
 }
@@ -88,24 +96,12 @@ impl Mark {
     }
 }
 
-impl Seal {
-    pub(super) fn encode(self) -> Value {
-        [&[u8::from(self.is_ready)][..], &self.checksum.to_be_bytes()].concat().into()
-    }
-
-    fn decode(value: &Value) -> Option<Self> {
-        let (flags, checksum) = value.split_first()?;
-        Some(Self { checksum: u64::from_be_bytes(*checksum.first_chunk()?), is_ready: flags & 1 != 0 })
-    }
+pub(super) fn published_value<'a>(replica: &'a Replica, key: &str) -> Option<&'a Value> {
+    replica.entry(key)?.value.as_ref()
 }
 
-/// The ID and generation of a keeper, as they appear in a list of endorsements.
-pub(super) type Incarnation = [u8; 16];
-
-pub(super) fn incarnation(id: NodeId, generation: Generation) -> Incarnation {
-    (u128::from(id.0) << 64 | u128::from(generation.0)).to_be_bytes()
-}
-
-pub(super) fn endorses(replica: &Replica, keeper: Incarnation) -> bool {
-    published_value(replica, ENDORSEMENTS_KEY).is_some_and(|list| list.as_chunks().0.contains(&keeper))
+/// Builds an entry about this node's role. Only the mark survives a departure.
+pub(super) fn role_entry(key: &str, value: Option<Value>, now: Moment) -> (Key, Entry) {
+    let lifetime = Lifetime { ttl: None, is_ephemeral: key != Key::SHARED_HOLDER_KEY };
+    (Key::new_reserved(key), Entry::new_unversioned(value, lifetime, now))
 }

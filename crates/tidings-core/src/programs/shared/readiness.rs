@@ -1,18 +1,10 @@
-//! Decides when a node's map is complete enough to be read and written (SK6).
+//! Decides when a node's store is complete enough to be read and written (SK8).
 
-use std::collections::BTreeMap;
-
-use super::SharedRecord;
-use super::announcement::{Incarnation, Mark, endorses, incarnation};
-use super::map::SharedMap;
-use super::survey::Survey;
+use super::announcement::Mark;
+use super::survey::{Peer, Survey};
 use crate::protocol::lifecycle::join_progress::JoinStage;
-use crate::types::key_value::Value;
-use crate::types::node_name::NodeId;
+use crate::types::shared::store::SharedStore;
 use crate::types::time::Moment;
-
-/// The number of unready keepers that a holder watches at a time. One ready keeper makes all others ready.
-const MAX_ENDORSEMENTS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Readiness {
@@ -21,8 +13,8 @@ pub(super) struct Readiness {
     is_provisional: bool,
     /// Whether a saved map could not be loaded, which shows that the cluster is not new.
     has_lost_map: bool,
-    /// The map's index when this node became a ready holder.
-    pub complete_at: Option<u64>,
+    /// Whether this node has merged a whole snapshot of a ready holder.
+    pub has_whole_copy: bool,
     /// Until when a founder without a map expects that an existing cluster may contact it.
     pub founder_waits_until: Option<Moment>,
     /// The seeds that may have the map. Until this is `None`, the node does not take the cluster for new.
@@ -36,6 +28,19 @@ pub(super) struct Readiness {
 pub(super) enum Doubt {
     LostMap,
     SilentSeeds,
+}
+
+/// What a review knows, apart from the peers' announcements.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Evidence {
+    pub join_stage: JoinStage,
+    /// Whether the whole copy of a ready node of the previous release has arrived.
+    pub has_previous_copy: bool,
+    /// Whether this node's store is more than the nodes of the previous release can hold.
+    pub is_outgrown: bool,
+    /// Whether a holder may exist that this node does not see.
+    pub may_miss_holder: bool,
+    pub has_overflowed: bool,
 }
 
 enum Completeness {
@@ -52,7 +57,7 @@ impl Readiness {
             is_holder,
             is_provisional: false,
             has_lost_map,
-            complete_at: None,
+            has_whole_copy: false,
             founder_waits_until: Some(founder_waits_until),
             silent_seeds: None,
             doubt: None,
@@ -65,6 +70,10 @@ impl Readiness {
 
     pub(super) fn is_holder(&self) -> bool {
         self.is_holder
+    }
+
+    pub(super) fn is_ready_holder(&self) -> bool {
+        self.is_ready && self.is_holder
     }
 
     pub(super) fn has_lost_map(&self) -> bool {
@@ -84,94 +93,62 @@ impl Readiness {
         self.is_holder = true;
     }
 
-    /// Returns whether the readiness has changed. That of a holder is final, unless its map overflows.
-    pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_keeper: bool) -> bool {
+    /// Returns whether the mark has changed.
+    pub(super) fn on_confirmation(&mut self) -> bool {
+        std::mem::take(&mut self.is_provisional)
+    }
+
+    /// Returns whether anything has changed that readers see. A holder's readiness is final, unless its store overflows.
+    pub(super) fn review(&mut self, survey: &Survey, store: &SharedStore, evidence: Evidence) -> bool {
         // Without peers, writes are acknowledged unconfirmed, so later nodes have to wait for them.
-        self.is_provisional &= !survey.live.is_empty() && survey.working_keepers().next().is_none();
-        let was_ready = self.is_ready;
-        self.doubt = None;
-        self.is_ready = !map.has_overflowed
-            && (was_ready && self.is_holder
-                || match self.completeness(survey, is_keeper) {
+        self.is_provisional &= !survey.live.is_empty();
+        let previous = (self.is_ready, self.is_holder, self.doubt.take());
+        self.is_ready = !evidence.has_overflowed
+            && (self.is_ready_holder()
+                || match self.completeness(survey, store, evidence) {
                     Completeness::Whole => true,
                     Completeness::Unknown => false,
                     Completeness::NoCopy => {
-                        self.doubt = self.find_doubt(survey, map);
+                        self.doubt = self.find_doubt(survey, store);
                         self.doubt.is_none()
                     }
                 });
-        if self.is_ready && !map.is_empty() {
-            self.is_holder = true;
-            self.complete_at.get_or_insert(map.index());
-        }
-        self.is_ready != was_ready
+        self.is_holder |= self.is_ready && !store.is_empty();
+        // The reason why a node is not ready names its peers.
+        !self.is_ready || (self.is_ready, self.is_holder, self.doubt) != previous
     }
 
-    fn completeness(&self, survey: &Survey<'_>, is_keeper: bool) -> Completeness {
-        if survey.join_stage == JoinStage::Joining {
+    fn completeness(&self, survey: &Survey, store: &SharedStore, evidence: Evidence) -> Completeness {
+        if evidence.join_stage == JoinStage::Joining {
             return Completeness::Unknown;
         }
-        if survey.keepers().any(|keeper| keeper.is_sealed_as_ready() && keeper.is_copy_whole()) {
+        // A node of the previous release may have been left behind, so any holder of this release knows better.
+        let knows_better =
+            |holder: &Peer| holder.header.is_ready_holder || holder.header.can_pull && !self.is_holder;
+        if self.has_whole_copy
+            || evidence.has_previous_copy && !evidence.is_outgrown && !survey.holders().any(knows_better)
+        {
             return Completeness::Whole;
         }
-        if survey.join_stage == JoinStage::Contacted {
+        if evidence.join_stage == JoinStage::Contacted {
             return Completeness::Unknown;
         }
-        if survey.holders().next().is_some() {
-            let own = incarnation(survey.cluster.local_id(), survey.cluster.own_endpoint().generation());
-            let is_endorsed = is_keeper && survey.holders().all(|holder| endorses(holder.replica, own));
-            return if is_endorsed { Completeness::Whole } else { Completeness::Unknown };
-        }
-        if self.is_holder {
+        let has_same_store = |digest| digest == Some(store.digest()) || planted!(ReadyWithoutWaiting);
+        let mut awaited = survey.holders().filter(|holder| holder.header.can_pull || !evidence.is_outgrown);
+        if self.is_holder && awaited.all(|holder| has_same_store(holder.header.digest)) {
             return Completeness::Whole;
         }
-        let may_have_map = survey.keepers().next().is_some()
-            || !survey.absent_holders.is_empty()
-            || survey.has_rejected_owners
-            || survey.join_stage == JoinStage::Alone && self.founder_waits_until.is_some();
+        let may_have_map = survey.holders().next().is_some()
+            || !survey.absent_holders.is_empty() && !planted!(IgnoresAbsentHolders)
+            || evidence.may_miss_holder
+            || evidence.join_stage == JoinStage::Alone && self.founder_waits_until.is_some();
         if may_have_map { Completeness::Unknown } else { Completeness::NoCopy }
     }
 
-    fn find_doubt(&self, survey: &Survey<'_>, map: &SharedMap) -> Option<Doubt> {
+    fn find_doubt(&self, survey: &Survey, store: &SharedStore) -> Option<Doubt> {
         if self.has_lost_map || survey.live.iter().any(|peer| peer.header.has_lost_map) {
             return Some(Doubt::LostMap);
         }
-        (self.silent_seeds.is_some() && map.is_empty()).then_some(Doubt::SilentSeeds)
-    }
-}
-
-/// Returns the nodes that a node which is not ready waits for.
-pub(super) fn awaited_nodes(survey: &Survey<'_>) -> Vec<NodeId> {
-    let keepers = survey.working_keepers().map(|keeper| keeper.id).collect();
-    let holders = survey.holders().map(|holder| holder.id).collect();
-    [keepers, holders, survey.absent_holders.clone()]
-        .into_iter()
-        .find(|ids| !ids.is_empty())
-        .unwrap_or_default()
-}
-
-/// For each unready keeper, the records that it has to publish before this holder endorses it.
-#[derive(Debug, Default)]
-pub(super) struct Endorsements(BTreeMap<Incarnation, Vec<SharedRecord>>);
-
-impl Endorsements {
-    pub(super) fn review(&mut self, survey: &Survey<'_>, map: &SharedMap, is_holder: bool) {
-        let mut previous = std::mem::take(&mut self.0);
-        // Beside a working keeper, endorsements would only make every holder write whenever a keeper changes.
-        if !is_holder || survey.working_keepers().next().is_some() {
-            return;
-        }
-        for keeper in survey.keepers().filter(|keeper| !keeper.is_sealed_as_ready()).take(MAX_ENDORSEMENTS) {
-            let incarnation = incarnation(keeper.id, keeper.replica.generation());
-            let mut owed = previous.remove(&incarnation).unwrap_or_else(|| map.records().cloned().collect());
-            while owed.pop_if(|record| record.is_published_in(keeper.replica)).is_some() {}
-            self.0.insert(incarnation, owed);
-        }
-    }
-
-    pub(super) fn encode(&self) -> Option<Value> {
-        let endorsed = self.0.iter().filter(|(_, owed)| owed.is_empty());
-        let bytes: Vec<_> = endorsed.flat_map(|(incarnation, _)| *incarnation).collect();
-        (!bytes.is_empty()).then(|| bytes.into())
+        (self.silent_seeds.is_some() && store.is_empty()).then_some(Doubt::SilentSeeds)
     }
 }

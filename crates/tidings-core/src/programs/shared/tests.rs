@@ -1,121 +1,181 @@
-//! The rules that need a peer's replica in a state which a simulation passes through only briefly.
+//! The rules that need a peer in a state which a simulation passes through only briefly, or never.
 
-use super::announcement::Seal;
-use super::survey::Peer;
+use super::page_server::{Snapshot, build_page};
+use super::readiness::Evidence;
 use super::*;
-use crate::internal::Replica;
-use crate::{Entry, Generation, Gossiper, Identity, NodeName, Version, WallClock};
+use crate::types::shared::batch::SharedBatch;
+use crate::types::shared::tree::Bucket;
+use crate::wire::message::Body;
+use crate::wire::store_message::{PageRequest, StoreBody, StoreMessage, StorePiece};
+use crate::wire::transfer_section::TransferSection;
+use crate::{Gossiper, Identity, MessageSource, NodeName, SharedError, Transmit, WallClock};
 
 const NOW: Time = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 
-fn record(name: &str) -> SharedRecord {
-    SharedRecord::new(
-        SharedRecord::key_of(name).unwrap(),
-        Some(b"v"),
-        0,
-        &NodeName::new("ann").unwrap(),
-        None,
-        NOW.wall,
-    )
+fn entry(name: &str, value: &[u8]) -> SharedEntry {
+    SharedRecord::new(name, Some(value), 0, &NodeName::new("ann").unwrap(), None, NOW.wall).into()
 }
 
-fn replica(names: &[&str]) -> Replica {
-    let entries = names
-        .iter()
-        .map(|name| record(name).encode())
-        .map(|(key, value)| (key, Entry::new(Some(value), Version(1))));
-    Replica::restored(Generation(1), Version(1), Version(0), entries.collect::<Vec<_>>())
+fn numbered(count: usize) -> Vec<SharedEntry> {
+    (0..count).map(|index| entry(&index.to_string(), b"v")).collect()
 }
 
-fn seal(names: &[&str]) -> Option<Seal> {
-    Some(Seal { checksum: names.iter().map(|name| record(name).checksum()).sum(), is_ready: true })
-}
-
-fn participant(saved: &[&str]) -> Participant {
-    Participant::new(&Config::new("test"), Some(saved.iter().map(|name| record(name)).collect()), NOW)
-}
-
-/// Runs the rules at `seconds`, among `count` better-ranked keepers that publish `names`.
-fn review(participant: &mut Participant, seconds: u64, count: u64, names: &[&str], seal: Option<Seal>) {
+fn founder(name: &str, saved: SharedStore) -> Gossiper {
     let identity =
-        Identity { name: NodeName::new("ann").unwrap(), address: ([127, 0, 0, 1], 1).into(), saved: None };
-    let node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
-    let replica = &replica(names);
-    let header = Header { has_disk: true, is_keeper: true, is_available: true, has_lost_map: false };
-    let mut survey =
-        Survey::new(node.cluster(), &BTreeMap::new(), node.config().interval, JoinStage::Synced, false);
-    survey.live =
-        (0..count).map(|id| Peer { id: NodeId(id), header, is_holder: true, seal, replica }).collect();
-    participant.searched_in_round = u64::MAX;
-    participant.review(&survey, node.config(), NOW.moment + Duration::from_secs(seconds));
+        Identity { name: NodeName::new(name).unwrap(), address: ([127, 0, 0, 1], 1).into(), saved: None };
+    let mut node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
+    node.enable_shared_keys(NOW, Some(saved));
+    node.handle_timeout(NOW);
+    node.found(NOW);
+    assert_eq!(node.check_shared_ready(), Ok(()));
+    node
+}
+
+fn run_timer(node: &mut Gossiper) {
+    node.handle_timeout(Time { moment: node.poll_timeout(), ..NOW });
 }
 
 #[test]
 fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
-    let mut node = participant(&[]);
-    review(&mut node, 0, 0, &[], None);
-    assert!(node.readiness.is_ready());
-    review(&mut node, 0, 3, &["a"], seal(&["a", "b"]));
-    assert!(!node.readiness.is_ready());
-    review(&mut node, 0, 3, &["a", "b"], seal(&["a", "b"]));
-    assert!(node.readiness.is_ready());
-}
-
-#[test]
-fn surplus_keeper_stays_until_the_others_have_its_records() {
-    let mut node = participant(&["a", "b"]);
-    review(&mut node, 0, 2, &["a"], seal(&["a"]));
-    review(&mut node, 9, 3, &["a"], seal(&["a"]));
-    assert!(node.role.is_keeper());
-    review(&mut node, 9, 3, &["a", "b"], seal(&["a", "b"]));
-    assert!(!node.role.is_keeper());
-}
-
-#[test]
-fn repair_waits_for_copies_that_are_still_arriving() {
-    let mut node = participant(&["a", "b"]);
-    for (seconds, seal) in [(0, seal(&["a"])), (1, None), (60, None), (61, seal(&["a"])), (62, seal(&["a"]))]
-    {
-        review(&mut node, seconds, 3, &["a"], seal);
-        assert!(!node.role.is_keeper(), "{seconds}");
+    let mut readiness = Readiness::new(false, false, NOW.moment);
+    let header = Participant::new(&Config::new("test"), None, 0, NOW).header();
+    let holder = Peer {
+        id: NodeId(1),
+        header: Header { has_lost_map: false, can_pull: false, ..header },
+        is_holder: true,
+    };
+    let evidence = Evidence {
+        join_stage: JoinStage::Synced,
+        has_previous_copy: false,
+        is_outgrown: false,
+        may_miss_holder: false,
+        has_overflowed: false,
+    };
+    let part = SharedStore::from_iter(numbered(1));
+    for (live, store, evidence, is_ready) in [
+        (vec![], SharedStore::default(), evidence, true),
+        (vec![holder], part.clone(), evidence, false),
+        (vec![holder], part.clone(), Evidence { has_previous_copy: true, ..evidence }, true),
+        (vec![holder], part, Evidence { has_overflowed: true, ..evidence }, false),
+    ] {
+        readiness.review(&Survey { live, absent_holders: Vec::new() }, &store, evidence);
+        assert_eq!(readiness.is_ready(), is_ready);
     }
-    review(&mut node, 63, 3, &["a"], seal(&["a"]));
-    assert!(node.role.is_keeper());
 }
 
 #[test]
-fn claim_comes_before_the_copy_and_the_seal_after_it() {
-    let mut node = participant(&["a"]);
-    review(&mut node, 0, 1, &["a"], seal(&["a"]));
-    let own = replica(&[]);
-    let later = NOW.moment + Duration::from_secs(1);
-    let keys =
-        |write: Vec<(Key, Entry)>| write.into_iter().map(|(key, _)| key.to_string()).collect::<Vec<_>>();
-    assert_eq!(node.next_record_write(&own, NOW.moment), None);
-    assert_eq!(keys(node.role_write(&own, NOW.moment)), ["tidings/map/role", "tidings/map/held"]);
-    assert_eq!(keys(node.next_record_write(&own, later).unwrap()), ["tidings/shared/a"]);
-    assert_eq!(node.next_record_write(&own, later), None);
-    assert_eq!(keys(node.role_write(&own, later))[2], "tidings/map/seal");
-}
-
-#[test]
-fn queued_records_share_versions_of_up_to_64_kib() {
-    let mut node = participant(&[]);
-    // Each record has 256 bytes.
-    let records: Vec<_> = (0..300).map(|index| record(&format!("{index:0211}"))).collect();
-    node.write(&records).unwrap();
-    let later = NOW.moment + Duration::from_secs(1);
-    let writes = std::iter::from_fn(|| node.next_record_write(&replica(&[]), later));
-    assert_eq!(writes.map(|write| write.len()).collect::<Vec<_>>(), [256, 44]);
-}
-
-#[test]
-fn map_stays_bounded_and_admits_that_it_is_incomplete() {
-    let mut node = Participant::new(&Config { max_keys: 8, ..Config::new("test") }, Some(Vec::new()), NOW);
-    for index in 0..100 {
-        let (key, value) = record(&index.to_string()).encode();
-        node.on_record(key, value, NOW);
+fn node_of_the_previous_release_neither_replaces_nor_blocks_a_larger_store() {
+    let header = Participant::new(&Config::new("test"), Some(SharedStore::default()), 0, NOW).header();
+    let peer = |header| Peer { id: NodeId(1), header, is_holder: true };
+    let old = peer(Header { can_pull: false, ..header });
+    let unready = peer(header);
+    let ready = peer(Header { is_ready_holder: true, ..header });
+    for (is_holder, live, has_previous_copy, is_outgrown, is_ready) in [
+        (false, vec![old, ready], true, false, false),
+        (false, vec![old, unready], true, false, false),
+        (true, vec![old, ready], true, false, false),
+        (true, vec![old, unready], true, false, true),
+        (true, vec![old, unready], true, true, false),
+        (true, vec![old], false, false, false),
+        (true, vec![old], false, true, true),
+    ] {
+        let mut readiness = Readiness::new(is_holder, false, NOW.moment);
+        let join_stage = JoinStage::Synced;
+        let evidence = Evidence {
+            join_stage,
+            has_previous_copy,
+            is_outgrown,
+            may_miss_holder: true,
+            has_overflowed: false,
+        };
+        let survey = Survey { live, absent_holders: Vec::new() };
+        readiness.review(&survey, &SharedStore::from_iter(numbered(1)), evidence);
+        assert_eq!(readiness.is_ready(), is_ready, "{is_holder} {evidence:?} {survey:?}");
     }
-    review(&mut node, 0, 0, &[], None);
-    assert_eq!((node.map.size.keys, node.readiness.is_ready()), (16, false));
+}
+
+#[test]
+fn large_merge_takes_several_timers_and_appears_at_once() {
+    let mut node = founder("ann", SharedStore::default());
+    node.merge_saved_shared(NOW, numbered(3 * SLICE_LEN));
+    for _ in 0..3 {
+        assert!(node.is_merging_shared() && node.shared_store().unwrap().is_empty());
+        run_timer(&mut node);
+    }
+    assert_eq!((node.shared_status().unwrap().size.keys, node.poll_shared_updates()), (3 * SLICE_LEN, None));
+}
+
+#[test]
+fn store_stays_bounded_and_admits_that_it_is_incomplete() {
+    let mut node = founder("ann", SharedStore::default());
+    let value = vec![0; SharedRecord::MAX_VALUE_LEN];
+    node.merge_saved_shared(NOW, (0..520).map(|index| entry(&index.to_string(), &value)).collect());
+    assert_eq!(
+        (node.shared_status().unwrap().size.keys, node.check_shared_ready()),
+        (511, Err(SharedError::Overgrown))
+    );
+}
+
+#[test]
+fn store_that_has_had_all_its_names_takes_only_those() {
+    let mut node = founder("ann", SharedStore::from_iter(numbered(1)));
+    let writer = node.shared_writer(NOW).unwrap();
+    let mut batch: SharedBatch = writer.write([("0", Some(&b"again"[..]), 0)]).unwrap();
+    assert!(node.submit_shared(NOW, &batch).is_ok());
+    batch.growth.names = 1 << 22;
+    assert_eq!(node.submit_shared(NOW, &batch), Err(SharedError::NoNewNames { max_names: 1 << 22 }));
+}
+
+#[test]
+fn page_is_bounded_whatever_the_request_says() {
+    let store = (0..4_000).map(|index| entry(&index.to_string(), &[0; 1_000])).collect();
+    let buckets = Bucket::ROOT.children().flat_map(Bucket::children).map(|bucket| (bucket, 0)).collect();
+    let request = PageRequest { page_len: usize::MAX, buckets, ..PageRequest::default() };
+    let page = build_page(&Snapshot { store, is_whole: true, unconfirmed: None }, &request);
+    assert!((256 << 10..300 << 10).contains(&StoreBody::Page(page).encode().len()));
+}
+
+#[test]
+fn request_from_a_forged_address_gets_no_more_than_it_sent() {
+    let mut node = founder("ann", SharedStore::from_iter(numbered(500)));
+    let stranger = founder("bob", SharedStore::default());
+    let mut responses = |cookie| {
+        let request = PageRequest {
+            cookie,
+            burst_len: 9_999,
+            buckets: vec![(Bucket::ROOT, 0)],
+            ..PageRequest::default()
+        };
+        let section = TransferSection::Store(Box::new(StoreMessage(StoreBody::Request(request))));
+        let message = crate::state::outbox::build_message(stranger.cluster(), 0, Body::Transfer(section));
+        let source = MessageSource::Datagram { from: ([10, 0, 0, 9], 9).into(), len: 100 };
+        node.handle_message(NOW, source, message).unwrap();
+        let to_body = |transmit| {
+            let Transmit::Datagram { message, .. } = transmit else { return None };
+            let Body::Transfer(TransferSection::Store(message)) = message.body else { return None };
+            Some(message.0)
+        };
+        Vec::from_iter(std::iter::from_fn(|| node.poll_transmit()).filter_map(to_body))
+    };
+    let [StoreBody::Retry { cookie, .. }] = responses(0)[..] else { panic!("only a cookie is sent") };
+    assert!(responses(cookie).len() > 5);
+}
+
+#[test]
+fn pieces_may_overlap_and_arrive_in_any_order() {
+    let body = StoreBody::Push { writes: WriteRange { after: 1, last: 2 }, entries: numbered(3) };
+    let bytes = body.encode();
+    let piece = |range: std::ops::Range<usize>| StorePiece {
+        token: 0,
+        checksum: crc32fast::hash(&bytes),
+        total_len: bytes.len(),
+        offset: range.start,
+        bytes: bytes[range].to_vec(),
+    };
+    let mut reassembly = Reassembly::default();
+    assert_eq!(reassembly.add(piece(0..bytes.len()), bytes.len() - 1), None);
+    for range in [60..bytes.len(), 0..20, 5..10, 30..70] {
+        assert_eq!(reassembly.add(piece(range), 1_000), None);
+    }
+    assert_eq!(reassembly.add(piece(15..35), 1_000), Some(body));
 }

@@ -52,16 +52,16 @@ impl ConsulApi {
         request: &KvRequest,
         read_request: &ReadRequest,
     ) -> Result<Response, Response> {
-        self.refuse_if_held(request).await.map_err(plain_text_error_response)?;
+        self.refuse_if_held(request).map_err(plain_text_error_response)?;
         let response = self.handle_read_request(read_request).await?;
         // The key may have been written during a blocking query.
-        self.refuse_if_held(request).await.map_err(plain_text_error_response)?;
+        self.refuse_if_held(request).map_err(plain_text_error_response)?;
         Ok(response)
     }
 
-    async fn refuse_if_held(&self, request: &KvRequest) -> Result<(), Problem> {
+    fn refuse_if_held(&self, request: &KvRequest) -> Result<(), Problem> {
         for key in [request.key.clone()].into_iter().chain(kv_path::clean_key(&request.key)) {
-            if !peek(&self.app_state.node.shared()?, scope_of(request, key)).await?.records.is_empty() {
+            if !peek(&self.app_state.node.shared()?, &scope_of(request, key))?.records.is_empty() {
                 let detail =
                     "a Consul client asked for shared keys that this agent has, but does not serve to it";
                 let fix = "turn on the agent's `consul_kv` setting";
@@ -128,7 +128,7 @@ impl ConsulApi {
     /// Reads `scope`, and gives an empty answer the index of the [`WHOLE_STORE`].
     async fn read_kv_scope(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
         // This index is read first, because a later one could cover a key that the answer lacks.
-        let store_index = peek_index(&self.app_state.node.shared()?, WHOLE_STORE).await?;
+        let store_index = peek_index(&self.app_state.node.shared()?, &WHOLE_STORE)?;
         let mut read = self.app_state.read_shared(scope).await?;
         if read.listing.records.is_empty() {
             read.listing.index = read.listing.index.max(store_index);

@@ -67,7 +67,7 @@ impl AppState {
         let owner_qualifier =
             if owner == local_name { String::new() } else { format!(", as far as {local_name} knows") };
         let suggestion = closest_match(key, entries.keys().map(|key| key.as_str()));
-        let hint = self.shared_namesake_hint(key, command).await;
+        let hint = self.shared_namesake_hint(key, command);
         let fix = hint.unwrap_or_else(|| format_suggestion(suggestion, &format!("tidings state {owner}")));
         Problem::new(ProblemKind::NoSuchKey, format!("node {owner} has no key {key:?}{owner_qualifier}"), fix)
     }

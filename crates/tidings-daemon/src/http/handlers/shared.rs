@@ -1,6 +1,7 @@
 //! Handles the routes under `/v1/shared`.
 
 mod hints;
+mod import_body;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +13,10 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::Value;
-use tidings::internal::shared::{SharedScope, is_own_index, saved_map};
+use tidings::internal::shared::{SharedScope, import_packed, is_own_index, saved_map};
 use tidings::shared::{SharedRecord, SharedWrite};
 use tidings_api::bodies::shared_keys::{
-    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
+    SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
 };
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
@@ -24,19 +24,18 @@ use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::middleware::completeness::WARNING_HEADER;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::request_body::{decode_body, read_body, read_body_within};
+use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
 };
 use hints::{NEVER_WRITTEN, NOTHING_DELETED, describe_unusable_map};
+use import_body::read_import;
 
 const DEFAULT_CHANGE_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
 /// The time that a read with `after` always gets, because even an immediate answer comes from another task.
 const MIN_STAMP_WAIT: Duration = Duration::from_millis(100);
-/// How much larger than the map an import's body may be. JSON takes up to six bytes for one byte of text.
-const MAX_JSON_EXPANSION: usize = 6;
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct SharedListParams {
@@ -86,9 +85,7 @@ pub(crate) async fn list_shared_keys(
     let SharedRead { listing, warning } = state.read_shared(&scope).await?;
     // A first request has the index 0.
     let may_have_seen_keys = index != 0;
-    if listing.index == UNWRITTEN_INDEX
-        && may_have_seen_keys
-        && !is_own_index(&state.node.shared()?, index).await?
+    if listing.index == UNWRITTEN_INDEX && may_have_seen_keys && !is_own_index(&state.node.shared()?, index)?
     {
         let detail = "this agent has never seen the keys that were read with that index, so they may be lost";
         let fix = "keep those keys, and start a node that has them or import a backup; to start over, \
@@ -156,7 +153,14 @@ pub(crate) async fn put_shared_key(
 ) -> Result<Response, Problem> {
     let options = WriteOptions::parse(&uri, &headers)?;
     let name = parse_name(&uri)?;
-    let value = read_body(body).await?;
+    let value = read_body_within(body, SharedRecord::MAX_VALUE_LEN).await.ok_or_else(|| {
+        let detail = format!("the value is incomplete or larger than {} bytes", SharedRecord::MAX_VALUE_LEN);
+        Problem::new(
+            ProblemKind::TooLarge,
+            detail,
+            "store the data elsewhere and share its location, or split it",
+        )
+    })?;
     let hint = state.first_write_hint().await;
     let write = state.writable_shared()?.set_with_flags(&name, value, options.flags).await?;
     Ok(options.respond(&state, name, write, hint).await)
@@ -182,29 +186,16 @@ pub(crate) async fn import_shared_keys(
 ) -> Result<Response, Problem> {
     let options = WriteOptions::parse(&uri, &headers)?;
     let shared = state.writable_shared()?;
-    let map = shared.status().await?;
-    let keys =
-        read_import(body, map.limit.bytes.max(map.size.bytes).saturating_mul(MAX_JSON_EXPANSION)).await?;
+    let turn = state.import_turn.lock().await;
+    let keys = read_import(body).await?;
     let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
-    let writes = shared.import(keys).await?;
+    let writes = import_packed(&shared, keys).await?;
+    drop(turn);
     let confirmation = state.confirm_shared(&writes, options.wait).await;
     let (status, warning) = status_and_warning(confirmation);
     let confirmed = confirmation == Confirmation::Confirmed;
     Ok((status, Json(SharedImportResultBody { imported: writes.len(), confirmed, warning, hint }))
         .into_response())
-}
-
-async fn read_import(body: Body, max_bytes: usize) -> Result<Vec<(String, Value, u64)>, Problem> {
-    let bytes = read_body_within(body, max_bytes).await.ok_or_else(|| {
-        let detail = format!("the import is incomplete or larger than {max_bytes} bytes");
-        Problem::new(ProblemKind::TooLarge, detail, "import fewer keys, or raise `max_bytes` on all nodes")
-    })?;
-    let import = serde_json::from_str::<SharedImportBody>(&decode_body(&bytes)?);
-    let keys = import.map_err(|error| error.to_string()).and_then(|import| import.decode());
-    keys.map_err(|reason| {
-        let fix = r#"send JSON such as {"keys": [{"key": "color", "value": "green"}]}"#;
-        Problem::new(ProblemKind::BadRequest, format!("invalid import: {reason}"), fix)
-    })
 }
 
 struct WriteOptions {

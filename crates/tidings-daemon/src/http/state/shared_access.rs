@@ -46,8 +46,8 @@ impl AppState {
             return Ok(());
         }
         let shared = self.node.shared()?;
-        let index = peek_index(&shared, scope.clone()).await?;
-        if known_index < index && is_own_index(&shared, known_index).await? {
+        let index = peek_index(&shared, scope)?;
+        if known_index < index && is_own_index(&shared, known_index)? {
             return Ok(());
         }
         let wait = if known_index == index { wait } else { wait.min(FOREIGN_INDEX_WAIT) };
@@ -61,7 +61,7 @@ impl AppState {
             && self.is_ready().await?
             && shared.status().await?.is_holder
         {
-            let listing = peek(&shared, scope.clone()).await?;
+            let listing = peek(&shared, scope)?;
             let warning =
                 "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
             return Ok(SharedRead { listing, warning: Some(warning) });

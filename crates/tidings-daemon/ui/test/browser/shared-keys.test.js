@@ -40,7 +40,7 @@ test("a shared key can be written with a token, and an unconfirmed delete shows 
   const { shared, page, section, button } = await openSharedKeys({});
   const key = "a/<b>?#%ü";
   shared.behaviour.token = "secret";
-  await waitForText(page, "0 shared keys. Keepers: api-1, web-1, db-1.");
+  await waitForText(page, "0 shared keys.");
   await button("Write a shared key").click();
   await section.getByLabel("Key", { exact: true }).fill(key);
   await section.getByLabel("Value").fill("<i>text</i>");
@@ -80,7 +80,7 @@ test("an edit survives refreshes and errors, and keeps the key's flags", async (
 
 test("keys that are not known yet never look like an empty list", async () => {
   const { shared, page, section } = await openSharedKeys({}, { ready: false });
-  await waitForText(page, "Start a keeper.");
+  await waitForText(page, "Start a holder.");
   assert.match(await section.innerText(), /not known yet/);
   shared.status.ready = true;
   await waitForText(page, "0 shared keys.");

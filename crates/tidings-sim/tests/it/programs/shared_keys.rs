@@ -1,6 +1,7 @@
-//! Shared keys: the rules SK1 to SK7, the limits, and the number of keepers in a large cluster.
+//! Shared keys: writes, confirmations, readiness and leaving.
 
-use tidings_core::internal::SimulatorHooks;
+mod large_stores;
+
 use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
 use tidings_sim::internal::generate_scenario;
 use tidings_sim::{DiskAfterCrash, NodeIndex, PerMille, Simulation};
@@ -16,14 +17,13 @@ fn start(count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     (sim, nodes)
 }
 
-/// Starts a cluster in which `color` is `red`. The keepers come first among the nodes.
+/// Starts a cluster in which `color` is `red`. The best-ranked come first among the nodes.
 fn start_with_key(count: usize, config: &Config) -> (Simulation, Vec<NodeIndex>) {
     let (mut sim, mut nodes) = start(count, config);
     set(&mut sim, nodes[0], "color", "red");
     sim.run(15 * SECOND);
     nodes.sort_by_key(|&node| sim.id(node));
-    assert_eq!(keepers(&sim).len(), count.min(3));
-    assert!(keepers(&sim).iter().all(|keeper| nodes[..count.min(3)].contains(keeper)));
+    assert_eq!(status(&sim, nodes[0]).keepers.len(), count.min(3));
     (sim, nodes)
 }
 
@@ -37,7 +37,7 @@ fn set(sim: &mut Simulation, node: NodeIndex, name: &str, value: &str) -> Shared
 
 fn get<'a>(sim: &'a Simulation, node: NodeIndex, name: &str) -> Result<Option<&'a str>, SharedError> {
     sim.core(node).check_shared_ready()?;
-    let record = sim.core(node).shared_record(name).filter(|record| !record.is_deleted());
+    let record = sim.core(node).shared_store().unwrap().record(name).filter(|record| !record.is_deleted());
     Ok(record.map(|record| str::from_utf8(record.value()).unwrap()))
 }
 
@@ -49,10 +49,9 @@ fn running(sim: &Simulation) -> Vec<NodeIndex> {
     sim.node_indices().into_iter().filter(|&node| sim.is_up(node)).collect()
 }
 
-/// Returns the nodes that claim to be keepers, whether or not their copies are complete.
-fn keepers(sim: &Simulation) -> Vec<NodeIndex> {
-    let header = |node| sim.core(node).replica(sim.id(node))?.entry("tidings/map/role")?.value.clone();
-    running(sim).into_iter().filter(|&node| header(node).is_some_and(|flags| flags[0] & 2 != 0)).collect()
+/// Returns the number of records under `prefix`, including tombstones that have names.
+fn key_count(sim: &Simulation, node: NodeIndex, prefix: &str) -> usize {
+    sim.core(node).shared_store().unwrap().records(prefix).count()
 }
 
 #[track_caller]
@@ -61,21 +60,20 @@ fn assert_settles_on(sim: &mut Simulation, name: &str, value: Option<&str>) {
     for node in running(sim) {
         assert_eq!(get(sim, node, name), Ok(value), "{node:?}");
     }
-    assert_eq!(keepers(sim).len(), running(sim).len().min(3));
 }
 
-fn fill(sim: &mut Simulation, node: NodeIndex, prefix: &str) {
-    let mut results =
-        (0..).map(|index| sim.write_shared(node, &format!("{prefix}{index}"), Some(&[b'x'; 450])));
-    assert!(matches!(results.find_map(Result::err), Some(SharedError::Full { .. })));
+fn fill(sim: &mut Simulation, node: NodeIndex) {
+    for index in 0..1_800 {
+        set(sim, node, &format!("key{index}"), &"x".repeat(450));
+    }
 }
 
 #[test]
 fn write_that_is_being_saved_needs_a_handover() {
     let (mut sim, nodes) = start(3, &durable_config());
     set(&mut sim, nodes[0], "color", "red");
-    assert!(sim.begin_shared_handover(nodes[0]));
     assert_eq!(status(&sim, nodes[0]).unconfirmed_writes, 1);
+    assert!(sim.begin_shared_handover(nodes[0]));
 }
 
 #[test]
@@ -90,8 +88,7 @@ fn records_that_are_saved_together_reach_every_node_together() {
             set(&mut sim, writer, &format!("{prefix}{index}"), "a value of an ordinary length");
         }
         let has_spread = |sim: &Simulation| {
-            let counts: Vec<_> =
-                nodes.iter().map(|&node| sim.core(node).shared_records(&prefix).count()).collect();
+            let counts: Vec<_> = nodes.iter().map(|&node| key_count(sim, node, &prefix)).collect();
             assert!(counts.iter().all(|count| [0, 40].contains(count)), "{counts:?}");
             !counts.contains(&0)
         };
@@ -143,13 +140,12 @@ fn deleted_key_does_not_return_with_an_old_disk() {
 }
 
 #[test]
-fn both_sides_of_a_partition_write_and_extra_keepers_resign() {
+fn both_sides_of_a_partition_confirm_writes_and_merge_them() {
     let (mut sim, nodes) = start_with_key(8, &config());
     sim.network.partition(&nodes[..4], &nodes[4..]);
     let writes =
         [(nodes[3], "left"), (nodes[7], "right")].map(|(node, name)| (node, set(&mut sim, node, name, "1")));
     sim.run(MINUTE);
-    assert_eq!(keepers(&sim).len(), 6);
     for (node, record) in writes {
         assert_eq!(sim.core(node).shared_write_state(&record), SharedWriteState::Confirmed);
     }
@@ -166,7 +162,7 @@ fn write_is_confirmed_only_once_another_disk_has_it() {
         let record = set(&mut sim, nodes[0], "color", "green");
         sim.run(10 * SECOND);
         assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Unconfirmed);
-        assert_eq!(keepers(&sim), [nodes[0]]);
+        assert_eq!(status(&sim, nodes[0]).keepers, [sim.core(nodes[0]).name().clone()]);
         assert_eq!(status(&sim, nodes[0]).missing_copies, 1);
         assert_eq!(sim.write_shared(nodes[1], "color", None), Err(SharedError::Disk));
         fail(&mut sim, nodes[1], false);
@@ -234,7 +230,7 @@ fn holder_with_a_failing_disk_still_restores_its_record() {
 fn restarted_founder_waits_for_its_cluster_but_a_new_one_becomes_ready() {
     let founder = NodeIndex(0);
     let (mut sim, _) = start_with_key(3, &config());
-    fill(&mut sim, founder, "key");
+    fill(&mut sim, founder);
     for _ in 0..5 {
         sim.run(10 * SECOND);
         sim.crash(founder);
@@ -268,12 +264,15 @@ fn new_node_waits_for_departed_holders_until_they_are_removed() {
 }
 
 #[test]
-fn node_that_rejects_all_keepers_does_not_serve_an_empty_map() {
+fn node_that_rejects_all_holders_does_not_serve_an_empty_store() {
     let (mut sim, nodes) = start_with_key(3, &config());
-    fill(&mut sim, nodes[0], "key");
+    for &node in &nodes {
+        let pair = |index| (Key::new(&format!("own{index}")).unwrap(), Value::from([0; 1_000]));
+        sim.try_set(node, (0..500).map(pair).collect()).unwrap();
+    }
     sim.run(20 * SECOND);
     let small = join(&mut sim, &Config { max_bytes: 64 << 10, ..config() }, nodes[0]);
-    assert_eq!(sim.run_until(MINUTE, |sim| get(sim, small, "key2000").is_ok()), None);
+    assert_eq!(sim.run_until(MINUTE, |sim| get(sim, small, "color") == Ok(None)), None);
 }
 
 #[test]
@@ -282,44 +281,38 @@ fn leaving_node_refuses_writes_and_waits_only_if_peers_may_need_it() {
     assert!(!sim.begin_shared_handover(nodes[3]));
     assert!(!sim.begin_shared_handover(nodes[0]));
     assert_eq!(sim.write_shared(nodes[0], "color", None), Err(SharedError::Leaving));
-    sim.leave(nodes[1]);
     sim.run(SECOND);
-    assert!(keepers(&sim).contains(&nodes[4]) && !keepers(&sim).contains(&nodes[3]));
-    let version = sim.core(nodes[0]).own_version();
+    assert!(!status(&sim, nodes[5]).keepers.contains(sim.core(nodes[0]).name()));
     set(&mut sim, nodes[5], "color", "green");
     assert!(sim.begin_shared_handover(nodes[5]));
     sim.run(SECOND);
-    assert_eq!(sim.core(nodes[0]).own_version(), version);
+    assert_eq!(status(&sim, nodes[5]).unconfirmed_writes, 0);
 }
 
 #[test]
-fn full_maps_merge_and_leave_room_for_the_owners_keys() {
-    let config = Config { max_keys: 256, max_bytes: 128 << 10, ..config() };
-    let (mut sim, nodes) = start_with_key(2, &config);
-    sim.network.partition(&nodes[..1], &nodes[1..]);
-    fill(&mut sim, nodes[0], "left");
-    fill(&mut sim, nodes[1], "right");
+fn leaving_holder_passes_on_what_only_it_has_left() {
+    let (mut sim, nodes) = start_with_key(3, &config());
+    sim.network.partition(&nodes[..2], &nodes[2..]);
+    set(&mut sim, nodes[0], "size", "9");
+    sim.run(SECOND / 10);
+    sim.crash(nodes[0]);
     sim.network.heal();
-    set(&mut sim, nodes[0], "color", "tan");
-    sim.write_shared(nodes[1], "right0", None).unwrap();
-    assert_settles_on(&mut sim, "color", Some("tan"));
-    assert_eq!(status(&sim, nodes[0]).size.keys, 58);
-    let pair = |index| (Key::new(&format!("own{index}")).unwrap(), Value::from([0; 500]));
-    sim.try_set(nodes[0], (0..256).map(pair).collect()).unwrap();
-    assert!(sim.try_set(nodes[0], vec![pair(256)]).is_err());
-    sim.try_announce(nodes[0], "service/web/1", Some("up")).unwrap();
+    assert!(sim.begin_shared_handover(nodes[1]));
+    sim.run_until(SECOND, |sim| status(sim, nodes[1]).unconfirmed_writes == 0).unwrap();
+    assert_eq!(get(&sim, nodes[2], "size"), Ok(Some("9")));
 }
 
 #[test]
-fn keepers_of_an_overgrown_map_resign_but_go_on_serving() {
-    let (mut sim, nodes) = start_with_key(4, &Config { max_keys: 256, ..config() });
-    for &node in &nodes {
-        fill(&mut sim, node, &format!("{node:?}"));
-    }
-    sim.run(MINUTE);
-    assert_eq!(keepers(&sim), []);
-    assert!(status(&sim, nodes[0]).is_overgrown);
-    assert_eq!(get(&sim, nodes[0], "color"), Ok(Some("red")));
+fn writes_beyond_the_allowance_for_offers_spread_and_leave_room_for_the_owners_keys() {
+    let config = Config { max_keys: 256, max_bytes: 128 << 10, ..config() };
+    let (mut sim, nodes) = start_with_key(6, &config);
+    fill(&mut sim, nodes[5]);
+    let pair = |index| (Key::new(&format!("own{index}")).unwrap(), Value::from([0; 500]));
+    sim.try_set(nodes[5], (0..256).map(pair).collect()).unwrap();
+    assert!(sim.try_set(nodes[5], vec![pair(256)]).is_err());
+    sim.try_announce(nodes[5], "service/web/1", Some("up")).unwrap();
+    sim.run(10 * SECOND);
+    assert!(nodes.iter().all(|&node| key_count(&sim, node, "key") == 1_800));
 }
 
 #[test]
@@ -335,45 +328,14 @@ fn crash_of_two_first_writers_does_not_block_their_peers() {
 }
 
 #[test]
-fn map_adds_no_traffic_at_rest() {
-    let mut sim = Simulation::new(1);
-    sim.enable_shared_keys();
-    // All nodes are seeds, because the random extra exchanges with a seed would vary by more than the tolerance.
-    let nodes: Vec<_> = (0..10).map(NodeIndex).collect();
-    for node in &nodes {
-        sim.start(&format!("node-{}", node.0), config(), &nodes);
-    }
-    let bytes_at_rest = |sim: &mut Simulation| {
-        sim.run(2 * MINUTE);
-        let before = sim.counts().bytes;
-        sim.run(MINUTE);
-        sim.counts().bytes - before
-    };
-    let without_map = bytes_at_rest(&mut sim);
-    fill(&mut sim, nodes[0], "key");
-    // A keeper's version takes one more byte in each message.
-    assert!(bytes_at_rest(&mut sim) <= without_map + without_map / 100);
-}
-
-#[test]
-fn hundred_nodes_never_have_more_than_eight_keepers() {
-    let run = |sim: &mut Simulation, millis: u32, event: &str| {
-        for _ in 0..millis / 2 {
-            sim.run(SECOND / 500);
-            assert!(keepers(sim).len() <= 8, "{event}: {:?}", keepers(sim));
-        }
-    };
+fn store_survives_the_replacement_of_a_hundred_nodes_without_disks() {
     let (mut sim, mut nodes) = start(100, &config());
     set(&mut sim, nodes[50], "color", "red");
-    run(&mut sim, 5_000, "first write");
-    for index in 0..100 {
-        set(&mut sim, nodes[60], &format!("key{index}"), &"x".repeat(100));
-        run(&mut sim, 4, "import");
-    }
+    sim.run(5 * SECOND);
     for old_nodes in nodes.clone().chunks(10) {
         let seed = *nodes.last().unwrap();
         nodes.extend(old_nodes.iter().map(|_| join(&mut sim, &config(), seed)));
-        run(&mut sim, 4_000, "replacement");
+        sim.run(4 * SECOND);
         for step in [
             |sim: &mut Simulation, node| _ = sim.begin_shared_handover(node),
             Simulation::leave,
@@ -382,19 +344,8 @@ fn hundred_nodes_never_have_more_than_eight_keepers() {
             for &node in old_nodes {
                 step(&mut sim, node);
             }
-            run(&mut sim, 500, "replacement");
+            sim.run(SECOND / 2);
         }
     }
     assert_settles_on(&mut sim, "color", Some("red"));
-    // The nodes stop within four seconds, and each takes the whole second for its handover.
-    let nodes = running(&sim);
-    for turn in 0..125_usize {
-        if let Some(&node) = nodes.get(turn) {
-            sim.begin_shared_handover(node);
-        }
-        if let Some(index) = turn.checked_sub(25) {
-            sim.leave(nodes[index]);
-        }
-        run(&mut sim, 40, "stop");
-    }
 }

@@ -30,7 +30,7 @@ async fn start_founder(name: &str, dir: &Path) -> Result<Node, Error> {
 fn damage_map(data_dir: &Path) {
     let map = fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir());
     for file in ["state-0", "state-1"] {
-        fs::write(map.as_ref().unwrap().join(file), "garbage").unwrap();
+        fs::write(map.as_ref().unwrap().join("store").join(file), "garbage").unwrap();
     }
 }
 

@@ -37,6 +37,10 @@ fn map_dir(data_dir: &Path) -> PathBuf {
     fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
 }
 
+fn store_file(data_dir: &Path, name: &str) -> PathBuf {
+    map_dir(data_dir).join("store").join(name)
+}
+
 fn accept_loss(data_dir: &TempDir) {
     fs::remove_file(map_dir(data_dir.path()).join("damaged")).unwrap();
 }
@@ -81,7 +85,7 @@ async fn batch_is_one_change_or_none() -> Result<(), Error> {
     let mut watch = bob.shared()?.watch("app/");
     assert!(!watch.next().await.unwrap().is_never_written);
     assert!(matches!(
-        shared.set_all(numbered_keys(2_048)).await,
+        shared.set_all(numbered_keys(131_072)).await,
         Err(Error::Shared(SharedError::Full { .. }))
     ));
     let invalid = [numbered_keys(2), vec![("/".into(), "".into(), 0)]].concat();
@@ -113,19 +117,49 @@ async fn batch_that_cannot_be_saved_changes_nothing() -> Result<(), Error> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_whose_limits_are_too_low_says_so() -> Result<(), Error> {
+async fn store_is_independent_of_the_limits_on_a_nodes_own_keys() -> Result<(), Error> {
     let network = Network::new();
     let dir = TempDir::new().unwrap();
-    let node = start_on_disk(&dir, "shop").await?;
-    node.shared()?.set_all(numbered_keys(300)).await?;
-    node.stop().await;
-    let node = builder("ann", &network)
-        .cluster("shop")
-        .data_dir(dir.path())
-        .state_limits(64, 1 << 20)
-        .start()
-        .await?;
-    assert!(matches!(node.shared()?.get("app/1").await, Err(Error::Shared(SharedError::Overgrown))));
+    let small = |name| builder(name, &network).state_limits(64, 1 << 20);
+    let ann = small("ann").data_dir(dir.path()).start().await?;
+    let large = ("large".to_owned(), vec![7; SharedRecord::MAX_VALUE_LEN].into(), 0);
+    ann.shared()?.set_all([numbered_keys(10_000), vec![large]].concat()).await?;
+    let records = ann.shared()?.list("").await?.records;
+    ann.stop().await;
+    let _ann = small("ann").data_dir(dir.path()).rng_seed(1).start().await?;
+    let bob = small("bob").seeds(["ann"]).start().await?.shared()?;
+    bob.ready().await?;
+    assert!(records.len() == 10_001 && bob.list("").await?.records == records);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_follows_deletions_that_are_compacted() -> Result<(), Error> {
+    let (ann, bob) = start_pair(&Network::new()).await?;
+    let mut watch = bob.shared()?.watch("app/");
+    ann.shared()?.set_all(numbered_keys(10_000)).await?[0].confirmed().await?;
+    assert_eq!(watch.next().await.unwrap().records.len(), 10_000);
+    let deletion = ann.shared()?.delete_prefix("app/").await?.remove(0);
+    assert_eq!(watch.next().await.unwrap().records, []);
+    sleep(MINUTE).await;
+    let deleted = deletion.record().unwrap();
+    bob.shared()?.wait_for_stamp(deleted.name(), deleted.stamp()).await?;
+    let status = bob.shared()?.status().await?;
+    assert_eq!((status.size.keys, status.names), (1, 10_001));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_passes_through_a_neighbour_that_has_not_opted_in() -> Result<(), Error> {
+    let network = Network::new();
+    network.cut(["ann"], ["cid"]);
+    let ann = builder("ann", &network).neighbours(["bob"]).start().await?;
+    let _bob = Node::builder("bob").network(&network).neighbours(["ann", "cid"]).start().await?;
+    let cid = builder("cid", &network).neighbours(["bob"]).start().await?;
+    sleep(MINUTE).await;
+    ann.shared()?.set_all(numbered_keys(3_000)).await?;
+    sleep(MINUTE).await;
+    assert_eq!(cid.shared()?.list("").await?.records.len(), 3_000);
     Ok(())
 }
 
@@ -176,7 +210,7 @@ async fn loss_of_the_first_writer_does_not_block_its_peers() -> Result<(), Error
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_leave_does_not_strand_a_keeper() -> Result<(), Error> {
+async fn cancelled_leave_does_not_strand_a_holder() -> Result<(), Error> {
     let network = Network::new();
     let (ann, _bob) = start_pair(&network).await?;
     network.cut(["ann"], ["bob"]);
@@ -256,7 +290,7 @@ async fn damaged_map_is_unknown_rather_than_empty() -> Result<(), Error> {
     node.shared()?.set("color", "red").await?;
     node.stop().await;
     for slot in ["state-0", "state-1"] {
-        fs::write(map_dir(dir.path()).join(slot), "garbage").unwrap();
+        fs::write(store_file(dir.path(), slot), "garbage").unwrap();
     }
     let node = start_on_disk(&dir, "shop").await?;
     node.set("own", "works").await?;
@@ -277,7 +311,7 @@ async fn empty_peer_of_a_damaged_map_does_not_take_the_cluster_for_new() -> Resu
     ann.shared()?.set("in-slot", "").await?;
     ann.shared()?.set("in-journal", "").await?;
     ann.stop().await;
-    fs::remove_file(map_dir(dir.path()).join("journal")).unwrap();
+    fs::remove_file(store_file(dir.path(), "journal")).unwrap();
 
     let ann = on_disk.clone().start().await?;
     let bob = builder("bob", &network).seeds(["ann"]).start().await?;
@@ -307,7 +341,7 @@ async fn remains_of_a_damaged_map_are_added_to_a_peers_older_copy() -> Result<()
         }
         node.stop().await;
     }
-    fs::remove_file(map_dir(dirs[0].path()).join("journal")).unwrap();
+    fs::remove_file(store_file(dirs[0].path(), "journal")).unwrap();
 
     let network = Network::new();
     let bob = builder("bob", &network).data_dir(dirs[1].path()).start().await?;
@@ -330,7 +364,7 @@ async fn lost_journal_denies_no_key_until_the_loss_is_accepted() -> Result<(), E
     node.shared()?.set("in-slot", "").await?;
     node.shared()?.set("in-journal", "").await?;
     node.stop().await;
-    let journal = map_dir(dir.path()).join("journal");
+    let journal = store_file(dir.path(), "journal");
     fs::remove_file(&journal).unwrap();
     assert!(read_saved_records(&map_dir(dir.path())).is_err() && !journal.exists());
     for _ in 0..2 {

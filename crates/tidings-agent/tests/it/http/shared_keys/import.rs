@@ -45,13 +45,11 @@ fn import_that_cannot_fit_writes_nothing() {
     let agent = Agent::start("ann", &[]);
     agent.run_cli_ok(&["shared", "set", "gone", "1"]);
     agent.run_cli_ok(&["shared", "delete", "gone"]);
-    for count in [2_048, 3_000] {
-        import(&agent, &export(count, 0), &[]).assert_failed(1, "limit of 1048576 bytes or 2048 names");
-    }
+    import(&agent, &export(131_073, 0), &[]).assert_failed(1, "limit of 131072 keys or 67108864 bytes");
     let invalid = br#"{"keys": [{"key": "a", "value": ""}, {"key": "/b", "value": ""}]}"#;
     agent.request("POST", "/v1/shared", invalid).assert_problem_json(400, "bad-request");
-    assert_eq!(agent.get_json("/v1/status")["shared"]["keys"], 1);
-    assert_eq!(import(&agent, &export(2_047, 0), &["--wait", "0s"]).exit_code, Some(0));
+    assert_eq!(agent.get_json("/v1/status")["shared"]["names"], 1);
+    assert_eq!(import(&agent, &export(131_072, 0), &["--wait", "0s"]).exit_code, Some(0));
 }
 
 #[test]

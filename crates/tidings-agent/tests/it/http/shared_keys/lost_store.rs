@@ -64,9 +64,9 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
 
     let map =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
-    fs::remove_file(map.join("journal")).unwrap();
+    fs::remove_file(map.join("store/journal")).unwrap();
     start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "damaged");
-    for slot in ["state-0", "state-1"] {
+    for slot in ["store/state-0", "store/state-1"] {
         fs::write(map.join(slot), "garbage").unwrap();
     }
     // The first start replaces the damaged files.
@@ -161,7 +161,7 @@ fn damage_outlasts_restarts_until_an_import() {
     drop(agent);
     let map =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
-    fs::write(map.join("journal"), "").unwrap();
+    fs::write(map.join("store/journal"), "").unwrap();
     drop(Agent::start("ann", &flags));
 
     let agent = Agent::start("ann", &flags);

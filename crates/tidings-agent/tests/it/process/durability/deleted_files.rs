@@ -95,7 +95,7 @@ fn an_idle_agent_restores_deleted_files() {
     delete(dir.path(), &[""]);
     let files = ["journal.count", "services.count", "peers"].map(|name| dir.path().join(name));
     wait_until("the files are back", || {
-        files.iter().chain([&map.join("journal.count")]).all(|file| file.exists())
+        files.iter().chain([&map.join("store/journal.count")]).all(|file| file.exists())
     });
     drop(agent);
     assert_kept(&start(&dir), "before");
@@ -113,8 +113,11 @@ fn each_store_reports_files_that_were_deleted_while_the_agent_was_stopped() {
         let agent = start(&dir);
         write(&agent, "before");
         leave(agent);
-        let store =
-            if is_shared { entries(dir.path(), &["shared-"]).remove(0) } else { dir.path().to_owned() };
+        let store = if is_shared {
+            entries(dir.path(), &["shared-"]).remove(0).join("store")
+        } else {
+            dir.path().to_owned()
+        };
         delete(&store, prefixes);
         let agent = start(&dir);
         let check = agent.run_cli(&["status", "--check"]);
@@ -128,7 +131,7 @@ fn each_store_reports_files_that_were_deleted_while_the_agent_was_stopped() {
         }
         leave(agent);
         if is_shared {
-            delete(&store, &["damaged"]);
+            delete(store.parent().unwrap(), &["damaged"]);
         }
         assert!(!start(&dir).get_json("/v1/status").to_string().contains(warning), "{prefixes:?}");
     }

@@ -129,7 +129,7 @@ impl AppState {
         match outcome {
             Ok(RequestOutcome::Applied(revision)) => {
                 let (Generation(generation), Version(version)) = revision;
-                let hint = self.shared_namesake_hint(&key, command).await;
+                let hint = self.shared_namesake_hint(&key, command);
                 Ok((
                     [(header::ETAG, ETag(revision).to_header_value())],
                     Json(WriteReceiptBody { owner, key, version, generation, warning: None, hint }),
@@ -175,7 +175,7 @@ impl AppState {
                         )
                     }
                 };
-                let hint = self.shared_namesake_hint(&key, command).await.filter(|_| current.is_none());
+                let hint = self.shared_namesake_hint(&key, command).filter(|_| current.is_none());
                 let fix = hint.unwrap_or_else(|| {
                     format!(
                         "read the current version with `tidings get {owner} {} -o json`, then try again",

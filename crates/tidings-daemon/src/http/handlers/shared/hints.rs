@@ -14,8 +14,8 @@ pub(super) const NOTHING_DELETED: &str = "this agent has never seen that name: g
 
 impl AppState {
     /// Points to the shared key `name` if it exists, for a request about an owned key.
-    pub(crate) async fn shared_namesake_hint(&self, name: &str, command: &str) -> Option<String> {
-        let listing = peek(&self.node.shared().ok()?, SharedScope::Key(name.to_owned())).await.ok()?;
+    pub(crate) fn shared_namesake_hint(&self, name: &str, command: &str) -> Option<String> {
+        let listing = peek(&self.node.shared().ok()?, &SharedScope::Key(name.to_owned())).ok()?;
         (!listing.records.is_empty()).then(|| describe_shared_namesake(name, command))
     }
 

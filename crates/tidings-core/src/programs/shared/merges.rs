@@ -1,0 +1,164 @@
+//! Merges entries into the store (SK2). Each merge appears at once, but a large one is built in slices, so that it
+//! never holds up the node's other work.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::confirmations::Write;
+use super::saves::Saves;
+use super::status::SharedUpdate;
+use crate::types::node_name::NodeId;
+use crate::types::shared::entry::SharedEntry;
+use crate::types::shared::store::{MergeOutcome, SharedStore, StoreUsage};
+use crate::types::time::WallClock;
+use crate::wire::store_message::WriteRange;
+
+/// The number of entries that one call merges or compacts, which takes a few milliseconds.
+pub(super) const SLICE_LEN: usize = 2_048;
+/// How far merges may take the store beyond the limits on writes.
+pub(super) const MERGE_LIMIT: StoreUsage = StoreUsage::LIMIT.times(4);
+
+#[derive(Debug, Default)]
+pub(super) struct Merges {
+    queue: VecDeque<Merge>,
+    /// The store with the part of the first merge that is done.
+    draft: Option<SharedStore>,
+    /// Whether an entry was dropped because even [`MERGE_LIMIT`] was not enough.
+    pub has_overflowed: bool,
+    /// The records that have entered the store since the driver last asked.
+    updates: Vec<SharedUpdate>,
+    has_unlisted_updates: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Merge {
+    parts: VecDeque<Arc<Vec<SharedEntry>>>,
+    /// The number of entries of the first part that are done.
+    position: usize,
+    len: usize,
+    pub origin: Origin,
+    pub has_changed_store: bool,
+    pub has_refused_entry: bool,
+}
+
+/// Where a merge's entries come from, which decides what follows it.
+#[derive(Debug)]
+pub(super) enum Origin {
+    /// This node's writes, which are already saved.
+    Own(Vec<Write>),
+    /// Offers, or the store that another node has saved.
+    Other,
+    /// A push, or a part of a pull.
+    Peer {
+        id: NodeId,
+        receipt: Option<WriteRange>,
+        is_pull: bool,
+        /// Whether these are the last entries of a ready holder's snapshot.
+        completes_store: bool,
+    },
+}
+
+impl Merges {
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn push(&mut self, entries: Vec<SharedEntry>, origin: Origin) {
+        self.push_parts([Arc::new(entries)].into(), origin);
+    }
+
+    pub(super) fn push_own(&mut self, writes: Vec<Write>) {
+        let parts = writes.iter().map(|write| Arc::clone(&write.batch.entries)).collect();
+        self.push_parts(parts, Origin::Own(writes));
+    }
+
+    fn push_parts(&mut self, parts: VecDeque<Arc<Vec<SharedEntry>>>, origin: Origin) {
+        let len = parts.iter().map(|part| part.len()).sum();
+        let merge =
+            Merge { parts, position: 0, len, origin, has_changed_store: false, has_refused_entry: false };
+        self.queue.push_back(merge);
+    }
+
+    /// Returns this node's writes that are saved, but not visible yet.
+    pub(super) fn own_writes(&self) -> impl Iterator<Item = &Write> {
+        self.queue
+            .iter()
+            .flat_map(|merge| if let Origin::Own(writes) = &merge.origin { &writes[..] } else { &[] })
+    }
+
+    /// Returns the number of entries of the next merge.
+    pub(super) fn next_len(&self) -> Option<usize> {
+        self.queue.front().map(|merge| merge.len)
+    }
+
+    /// Does one slice of the next merge, and returns that merge if it has now taken effect in `store`.
+    pub(super) fn advance(
+        &mut self,
+        store: &mut SharedStore,
+        saves: &mut Saves,
+        now: WallClock,
+    ) -> Option<Merge> {
+        let mut merge = self.queue.pop_front()?;
+        let mut draft = self.draft.take().unwrap_or_else(|| store.clone());
+        let mut budget = SLICE_LEN;
+        while let Some(part) = merge.parts.front().cloned() {
+            let slice = &part[merge.position..part.len().min(merge.position + budget)];
+            for entry in slice {
+                self.merge_entry(&mut merge, entry, &mut draft, saves, now);
+            }
+            budget -= slice.len();
+            merge.position += slice.len();
+            if merge.position < part.len() {
+                self.draft = Some(draft);
+                self.queue.push_front(merge);
+                return None;
+            }
+            merge.parts.pop_front();
+            merge.position = 0;
+        }
+        *store = draft;
+        self.has_unlisted_updates |= merge.len > SLICE_LEN && merge.has_changed_store;
+        Some(merge)
+    }
+
+    fn merge_entry(
+        &mut self,
+        merge: &mut Merge,
+        entry: &SharedEntry,
+        draft: &mut SharedStore,
+        saves: &mut Saves,
+        now: WallClock,
+    ) {
+        let is_own = matches!(merge.origin, Origin::Own(_));
+        if !is_own && !entry.is_plausible(now) {
+            merge.has_refused_entry = true;
+            return;
+        }
+        let outcome = draft.merge(entry, (!is_own).then_some(MERGE_LIMIT));
+        if outcome == MergeOutcome::NoRoom {
+            self.has_overflowed = true;
+            merge.has_refused_entry = true;
+        } else if outcome != MergeOutcome::Lost {
+            merge.has_changed_store = true;
+            if !is_own {
+                saves.queue(entry);
+            }
+            if merge.len <= SLICE_LEN {
+                self.list_update(entry, outcome == MergeOutcome::Changed);
+            }
+        }
+    }
+
+    fn list_update(&mut self, entry: &SharedEntry, is_content_changed: bool) {
+        match entry.record().filter(|_| self.updates.len() < SLICE_LEN) {
+            Some(record) => self.updates.push(SharedUpdate { record: record.clone(), is_content_changed }),
+            None => self.has_unlisted_updates = true,
+        }
+    }
+
+    /// Returns the updates since the last call, or `None` if not all of them can be listed.
+    pub(super) fn take_updates(&mut self) -> Option<Vec<SharedUpdate>> {
+        let updates = std::mem::take(&mut self.updates);
+        (!std::mem::take(&mut self.has_unlisted_updates)).then_some(updates)
+    }
+}

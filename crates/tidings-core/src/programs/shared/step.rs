@@ -1,0 +1,214 @@
+//! The step that runs the rules after each `Gossiper` call, and publishes what is due.
+
+use std::time::Duration;
+
+use super::announcement::{HEADER_KEY, Mark, published_value, role_entry};
+use super::previous_release::ENDORSEMENTS_KEY;
+use super::readiness::Evidence;
+use super::survey::Survey;
+use super::{Circumstances, Participant, SharedState};
+use crate::gossiper::program_kernel::{ProgramContext, ProgramKernel};
+use crate::protocol::lifecycle::join_progress::JoinStage;
+use crate::protocol::transfer::store_link::StoreLink;
+use crate::state::owner::WriteBatch;
+use crate::state::replica::Replica;
+use crate::types::key_value::Key;
+use crate::types::shared::record::SharedRecord;
+use crate::types::time::Moment;
+use crate::wire::store_message::StoreBody;
+
+/// The pause between two slices of a large merge.
+const SLICE_PAUSE: Duration = Duration::from_micros(100);
+
+impl ProgramKernel<'_, SharedState> {
+    pub(crate) fn advance_shared_keys(&mut self) {
+        let now = self.now;
+        let join_stage = self.join_stage();
+        let ProgramContext { cluster, state: Some(participant), .. } = self.context() else { return };
+        participant.merge_small(now);
+        let round = cluster.round();
+        let circumstances = Circumstances { round, live_count: cluster.live_members().len(), join_stage };
+        if participant.needs_review(circumstances, now.moment) {
+            participant.reviewed_in = Some(circumstances);
+            let is_new_round = std::mem::replace(&mut participant.round, round) != round;
+            let has_rejected_owners = !participant.readiness.is_holder() && self.has_rejected_owners();
+            let review = |participant: &mut Participant, link: &mut StoreLink<'_>| {
+                participant.review(link, join_stage, has_rejected_owners, is_new_round)
+            };
+            let repairs = self.with_store_link(review).unwrap_or_default();
+            self.publish_role();
+            if is_new_round {
+                self.collect_expired_offers();
+            }
+            for records in repairs {
+                self.offer(&records);
+            }
+        }
+        self.offer_own_writes();
+        self.with_store_link(|participant, link| participant.send(link, join_stage));
+    }
+
+    pub(super) fn publish_role(&mut self) {
+        let ProgramContext { now, own_replica, state: Some(participant), .. } = self.context() else {
+            return;
+        };
+        let write = participant.role_write(own_replica, now);
+        self.publish(write);
+    }
+
+    fn offer_own_writes(&mut self) {
+        let ProgramContext { state: Some(participant), .. } = self.context() else { return };
+        for records in std::mem::take(&mut participant.unoffered) {
+            let now = self.now.moment;
+            let is_due =
+                self.context().state.as_ref().is_some_and(|participant| participant.offers.is_due(now));
+            if !(is_due && self.offer(&records))
+                && let Some(participant) = self.context().state
+            {
+                participant.anti_entropy.has_change_to_announce = true;
+            }
+        }
+    }
+
+    /// Returns whether there was room for the offer.
+    fn offer(&mut self, records: &[SharedRecord]) -> bool {
+        let ProgramContext { now, config, own_replica, state, .. } = self.context();
+        let write = state.as_mut().and_then(|state| state.offers.build(records, own_replica, config, now));
+        write.map(|write| self.publish(write)).is_some()
+    }
+
+    fn collect_expired_offers(&mut self) {
+        let ProgramContext { config, own_replica, state, .. } = self.context();
+        if state.as_mut().is_some_and(|participant| participant.offers.recount(own_replica, config)) {
+            self.collect_tombstones_early();
+        }
+    }
+
+    fn publish(&mut self, write: WriteBatch) {
+        if !write.is_empty() && self.check_writable().is_ok() {
+            self.write_paced(write);
+        }
+    }
+}
+
+impl Participant {
+    /// A review takes time in a large cluster, so a ready holder without news of its own waits for the next round.
+    fn needs_review(&self, circumstances: Circumstances, now: Moment) -> bool {
+        let needs_contacts = !self.readiness.is_ready_holder()
+            || self.confirmations.last_unconfirmed().is_some()
+            || self.anti_entropy.has_change_to_announce;
+        self.reviewed_in != Some(circumstances)
+            || self.has_stale_survey && needs_contacts
+            || self.readiness.founder_waits_until.is_some_and(|until| until <= now)
+    }
+
+    /// Decides this node's readiness and contacts. Returns the records to offer to nodes of the previous release.
+    fn review(
+        &mut self,
+        link: &mut StoreLink<'_>,
+        join_stage: JoinStage,
+        has_rejected_owners: bool,
+        is_new_round: bool,
+    ) -> Vec<Vec<SharedRecord>> {
+        let StoreLink { now, config, cluster, .. } = *link;
+        self.has_news |= self.saves.check_for_hang(now);
+        self.has_news |= self.readiness.founder_waits_until.take_if(|until| *until <= now).is_some();
+        self.survey_peers(link);
+        let had_previous_release = !self.previous_release.nodes.is_empty();
+        self.previous_release.review(cluster, &self.peers, &self.survey);
+        if is_new_round || !had_previous_release {
+            self.previous_release.measure(&self.store, config);
+        }
+        // Entries that are still being merged may be the ones that make the store whole.
+        if self.merges.is_idle() {
+            let was_ready_holder = self.readiness.is_ready_holder();
+            let evidence = Evidence {
+                join_stage,
+                has_previous_copy: !was_ready_holder && self.previous_release.has_whole_copy(cluster),
+                is_outgrown: self.previous_release.is_outgrown,
+                may_miss_holder: has_rejected_owners || self.previous_release.has_keeper(),
+                has_overflowed: self.merges.has_overflowed,
+            };
+            self.has_news |= self.readiness.review(&self.survey, &self.store, evidence);
+            self.anti_entropy.has_change_to_announce |= !was_ready_holder && self.readiness.is_ready_holder();
+        }
+        let digest = (!self.readiness.is_ready() && !self.store.is_empty()).then(|| self.store.digest());
+        if digest != self.published_digest.0 && (digest.is_none() || now >= self.published_digest.1) {
+            self.published_digest = (digest, now + config.interval);
+        }
+        if is_new_round {
+            self.server.expire(link);
+        }
+        let is_holder = self.readiness.is_holder();
+        self.previous_release.review_endorsements(cluster, &self.store, is_holder);
+        let has_confirmed = self.previous_release.confirm(cluster, &self.store, &mut self.confirmations);
+        self.on_confirmed(has_confirmed);
+        if is_holder && (is_new_round || self.confirmations.has_backlog()) {
+            return self.previous_release.repairs(cluster, &self.survey, &self.store);
+        }
+        Vec::new()
+    }
+
+    fn survey_peers(&mut self, link: &StoreLink<'_>) {
+        let previous_count = self.survey.live.len();
+        self.survey = Survey::new(link.cluster, &self.peers);
+        self.contacts = self.survey.contacts(|id| link.routes.address_book.can_gossip_with(id));
+        self.has_stale_survey = false;
+        self.has_news |= self.survey.live.len() != previous_count;
+        if self.survey.live.len() > previous_count {
+            self.unsettled_at = link.now;
+            self.anti_entropy.on_new_peer();
+            self.confirmations.restart_reminders();
+        }
+    }
+
+    /// Sends the receipts, pushes, digests and requests that are due.
+    fn send(&mut self, link: &mut StoreLink<'_>, join_stage: JoinStage) {
+        self.anti_entropy.run_timers(link, &mut self.merges);
+        let digest = self.store.digest();
+        self.confirmations.send(link, &self.contacts, digest, self.server.is_serving());
+        let is_ready_holder = self.readiness.is_ready_holder();
+        if self.merges.is_idle() {
+            self.send_receipts(link);
+            if is_ready_holder {
+                self.anti_entropy.send_digests(link, &self.contacts, digest);
+                self.anti_entropy.pull_differences(link, &self.store);
+            } else if !self.readiness.is_ready()
+                && join_stage != JoinStage::Joining
+                && !self.merges.has_overflowed
+                && (self.readiness.is_holder() || self.survey.holders().next().is_some())
+            {
+                self.anti_entropy.pull_whole_store(link, &self.contacts, &self.store);
+            }
+        }
+        let has_excess = self.is_compacting || self.store.named_tombstone_count() > self.max_named_tombstones;
+        self.is_compacting = has_excess && is_ready_holder && !self.previous_release.restricts_store();
+        if self.is_compacting || !self.merges.is_idle() {
+            self.next_slice_at.get_or_insert(link.now + SLICE_PAUSE);
+        } else {
+            self.has_news |= self.next_slice_at.take().is_some();
+        }
+    }
+
+    fn send_receipts(&mut self, link: &mut StoreLink<'_>) {
+        if !self.header().can_confirm() {
+            self.owed_receipts.clear();
+        }
+        let is_saved =
+            |(.., mark): &mut (_, _, u64)| self.saves.has_saved(*mark) || planted!(ReceiptBeforeSave);
+        for (peer, writes, _) in self.owed_receipts.extract_if(.., is_saved) {
+            link.send(peer, StoreBody::Receipt(writes));
+        }
+    }
+
+    /// Returns the write that brings this node's entries in `own` up to date.
+    fn role_write(&self, own: &Replica, now: Moment) -> WriteBatch {
+        let entries = [
+            (HEADER_KEY, Some(self.header().encode())),
+            (Key::SHARED_HOLDER_KEY, self.readiness.mark().map(Mark::encode)),
+            (ENDORSEMENTS_KEY, self.previous_release.encode_endorsements()),
+        ];
+        let changed = entries.into_iter().filter(|(key, value)| published_value(own, key) != value.as_ref());
+        changed.map(|(key, value)| role_entry(key, value, now)).collect()
+    }
+}

@@ -1,0 +1,41 @@
+//! The keys of an import in one buffer. An allocation for each would leave the heap full of holes.
+
+use std::ops::Range;
+
+use super::writing::WriteRequest;
+use super::{SharedKeys, SharedWrite};
+use crate::error::Error;
+
+/// A list of names, values and flags.
+#[derive(Debug, Default)]
+pub struct PackedKeys {
+    names: String,
+    values: Vec<u8>,
+    keys: Vec<(Range<usize>, Range<usize>, u64)>,
+}
+
+impl PackedKeys {
+    /// Appends a key.
+    pub fn push(&mut self, name: &str, value: &[u8], flags: u64) {
+        let (name_start, value_start) = (self.names.len(), self.values.len());
+        self.names.push_str(name);
+        self.values.extend_from_slice(value);
+        self.keys.push((name_start..self.names.len(), value_start..self.values.len(), flags));
+    }
+
+    /// Returns whether there is no key.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(super) fn writes(&self) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
+        let keys = self.keys.iter().cloned();
+        keys.map(|(name, value, flags)| (&self.names[name], Some(&self.values[value]), flags))
+    }
+}
+
+/// Like [`import`](SharedKeys::import).
+pub async fn import_packed(shared: &SharedKeys, keys: PackedKeys) -> Result<Vec<SharedWrite>, Error> {
+    shared.apply(WriteRequest::ImportPacked(keys)).await
+}

@@ -1,0 +1,102 @@
+//! Takes a request to write shared keys through the driver, which must not spend long on a large one.
+
+use std::sync::Arc;
+
+use tidings_core::{SharedBatch, SharedError, SharedRecord, SharedWriteId, SharedWriter, Time, Value};
+use tokio::sync::oneshot;
+
+use super::packed_keys::PackedKeys;
+use super::{SharedKeys, SharedWrite};
+use crate::driver::Driver;
+use crate::error::Error;
+
+#[derive(Debug)]
+pub(super) enum WriteRequest {
+    Set { keys: Vec<(String, Value, u64)>, is_import: bool },
+    ImportPacked(PackedKeys),
+    Delete(String),
+    DeletePrefix(String),
+}
+
+/// A batch that the node has accepted, and the channel that tells whether it has taken effect.
+type Submitted = (SharedBatch, SharedWriteId, Option<oneshot::Receiver<bool>>);
+
+impl WriteRequest {
+    /// Finds mistakes that should not wait for the node to become ready.
+    fn validate(&self) -> Result<(), SharedError> {
+        match self {
+            Self::Set { keys, .. } => {
+                keys.iter().try_for_each(|(name, value, _)| SharedRecord::validate(name, value))
+            }
+            Self::Delete(name) => SharedRecord::validate(name, b""),
+            Self::ImportPacked(_) | Self::DeletePrefix(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether the driver can build the batch itself.
+    fn is_small(&self) -> bool {
+        match self {
+            Self::Set { keys, .. } => keys.len() <= 1,
+            Self::Delete(_) => true,
+            Self::ImportPacked(_) | Self::DeletePrefix(_) => false,
+        }
+    }
+
+    fn writer(&self, driver: &Driver, now: Time) -> Result<SharedWriter, SharedError> {
+        if matches!(self, Self::Set { is_import: true, .. } | Self::ImportPacked(_)) {
+            driver.core.shared_importer(now)
+        } else {
+            driver.core.shared_writer(now)
+        }
+    }
+
+    fn build(&self, writer: &SharedWriter) -> Result<SharedBatch, SharedError> {
+        match self {
+            Self::Set { keys, .. } => writer.write(
+                keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags)),
+            ),
+            Self::ImportPacked(keys) => writer.write(keys.writes()),
+            Self::Delete(name) => writer.write([(name.as_str(), None, 0)]),
+            Self::DeletePrefix(prefix) => Ok(writer.delete_prefix(prefix)),
+        }
+    }
+}
+
+impl SharedKeys {
+    /// Carries out `request` in one step, and waits until its records are saved and visible.
+    pub(super) async fn apply(&self, request: WriteRequest) -> Result<Vec<SharedWrite>, Error> {
+        request.validate()?;
+        let request = Arc::new(request);
+        let (batch, id, outcome) = self.once_ready(|| self.submit(Arc::clone(&request))).await?;
+        if !request.is_small() {
+            // Freeing a large request takes time.
+            self.run_blocking(move || drop(request)).await?;
+        }
+        if let Some(outcome) = outcome
+            && !outcome.await.map_err(|_| Error::Stopped)?
+        {
+            return Err(SharedError::Disk.into());
+        }
+        Ok(self.new_writes(batch.records().cloned(), id))
+    }
+
+    async fn submit(&self, request: Arc<WriteRequest>) -> Result<Result<Submitted, SharedError>, Error> {
+        if request.is_small() {
+            let write = move |driver: &mut Driver, now| {
+                let batch = request.build(&request.writer(driver, now)?)?;
+                submit(driver, now, batch)
+            };
+            return self.node.run_in_driver(write).await;
+        }
+        let begin = move |driver: &mut Driver, now| (request.writer(driver, now), request);
+        let (writer, request) = self.node.run_in_driver(begin).await?;
+        let batch = self.run_blocking(move || request.build(&writer?)).await?;
+        self.node.run_in_driver(move |driver, now| submit(driver, now, batch?)).await
+    }
+}
+
+fn submit(driver: &mut Driver, now: Time, batch: SharedBatch) -> Result<Submitted, SharedError> {
+    let id = driver.core.submit_shared(now, &batch)?;
+    let outcome = (!batch.is_empty()).then(|| driver.shared_keys.follow_write(id));
+    Ok((batch, id, outcome))
+}

@@ -57,7 +57,24 @@ struct ConsulService {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ConsulCheck {
+    #[serde(rename = "CheckID")]
+    check_id: String,
     status: String,
+}
+
+impl ConsulHealthEntry {
+    /// A warning of the node's check is how Consul's API says that the agent cannot tell whether the node runs.
+    /// Consul's clients use an instance whose own check has a warning, so that instance counts as live.
+    fn listed_health(&self) -> ListedHealth {
+        if self.checks.iter().any(|check| check.status == "critical") {
+            ListedHealth::NotLive
+        } else if self.checks.iter().any(|check| check.check_id == "serfHealth" && check.status == "warning")
+        {
+            ListedHealth::Doubtful
+        } else {
+            ListedHealth::Live
+        }
+    }
 }
 
 /// Returns the health of each listed instance by port. The interfaces that list all services ignore `service`.
@@ -74,12 +91,7 @@ pub(crate) fn lookup_instances(
         LookupInterface::ConsulHealth => {
             let entries: Vec<ConsulHealthEntry> =
                 client.get_json(CONSUL_ADDRESS, &format!("/v1/health/service/{service}"))?;
-            // Consul's clients also use an instance with a warning.
-            let listed_health = |entry: &ConsulHealthEntry| {
-                let is_critical = entry.checks.iter().any(|check| check.status == "critical");
-                if is_critical { ListedHealth::NotLive } else { ListedHealth::Live }
-            };
-            Ok(entries.iter().map(|entry| (entry.service.port, listed_health(entry))).collect())
+            Ok(entries.iter().map(|entry| (entry.service.port, entry.listed_health())).collect())
         }
         LookupInterface::ConsulPassing => {
             let entries: Vec<ConsulHealthEntry> =

@@ -175,7 +175,11 @@ pub(crate) fn run_subscriber(run: &TestRun, subscriber: Node) {
         // The stream ends with an error whenever the agent is killed.
         let _ = client.read_events(HTTP_ADDRESS, "/v1/topics/news?since=1m", &mut last_event_id, |data| {
             let event: TopicEvent = serde_json::from_str(data).expect("events are JSON");
-            let publisher = Node::from_host_name(&event.node).expect("only hosts publish");
+            let Some(publisher) = Node::from_host_name(&event.node) else {
+                // An agent that has missed the whole life of a pod cannot know that the pod published nothing.
+                assert!(event.value.is_none() && event.missed.is_none(), "only hosts publish: {data}");
+                return;
+            };
             let delivery = match event.value {
                 Some(value) => Delivery::Message(value.parse().unwrap_or(usize::MAX)),
                 None => Delivery::Gap(event.missed),

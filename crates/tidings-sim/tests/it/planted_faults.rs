@@ -6,7 +6,7 @@
 use tidings_core::internal::{PlantedFault, plant};
 use tidings_sim::internal::{Promise, generate_scenario};
 use tidings_sim::scenario::Scenario;
-use tidings_sim::{DiskAfterCrash, NodeIndex, Simulation};
+use tidings_sim::{DiskAfterCrash, Simulation};
 
 use crate::{MINUTE, config, durable_config};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
+use tidings::internal::shared::{SavedMap, saved_map};
 use tidings::membership::NodeDescription;
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
@@ -79,6 +80,10 @@ pub(crate) fn start(
 }
 
 impl Node {
+    fn check_writable(&self) -> PyResult<()> {
+        if self.has_data_dir { Ok(()) } else { Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM)) }
+    }
+
     fn call<T, F>(&self, operation: impl FnOnce(tidings::Node) -> F) -> PyResult<Future>
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
@@ -101,6 +106,11 @@ impl Node {
         Ok(self.node.get()?.address().to_string())
     }
 
+    #[getter]
+    fn has_loaded_keys(&self) -> PyResult<bool> {
+        Ok(saved_map(self.node.get()?).map_err(to_exception)? == SavedMap::Present)
+    }
+
     /// Python checks for a fork whenever it looks up the process's node.
     fn get<'py>(&self, py: Python<'py>, key: &str) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let record = self.keys.get_unchecked().get(key).map_err(to_exception)?;
@@ -112,9 +122,7 @@ impl Node {
     }
 
     fn write(&self, key: String, value: Option<&[u8]>) -> PyResult<Future> {
-        if !self.has_data_dir {
-            return Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM));
-        }
+        self.check_writable()?;
         let value = value.map(Value::from);
         self.call(async move |node| {
             let write = match value {
@@ -122,6 +130,18 @@ impl Node {
                 None => node.shared()?.delete(&key).await?,
             };
             write.confirmed_or_alone().await
+        })
+    }
+
+    fn delete_prefix(&self, prefix: String) -> PyResult<Future> {
+        self.check_writable()?;
+        self.call(async move |node| {
+            for write in node.shared()?.delete_prefix(&prefix).await? {
+                if !write.confirmed_or_alone().await? {
+                    break;
+                }
+            }
+            Ok(())
         })
     }
 

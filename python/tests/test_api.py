@@ -299,3 +299,16 @@ def test_bad_settings(arguments, error, words):
 def test_bad_arguments(node, call, error, words):
     with pytest.raises(error, match=words):
         call(node)
+
+
+def test_delete_prefix_removes_one_folder_on_every_node(new_node):
+    node, other = (new_node().start() for _ in range(2))
+    for key in ["app/a", "app/b/c", "apple"]:
+        node.set(key, "1")
+    for prefix in ["", "/"]:
+        with pytest.raises(ValueError, match="must not be empty"):
+            node.delete_prefix(prefix)
+    node.delete_prefix("app/b/")
+    assert other.get_prefix() == {"app/a": b"1", "apple": b"1"}
+    asyncio.run(other.delete_prefix_async("app/"))
+    assert node.get_prefix() == {"apple": b"1"}

@@ -45,3 +45,9 @@ def int64(name: str, value: object) -> int:
 
 def timeout(value: object) -> float:
     return math.inf if value is None else number("timeout", value)
+
+
+def deleted_prefix(prefix: str) -> str:
+    if not text("prefix", prefix) or prefix.startswith("/"):
+        raise ValueError('prefix must not be empty or begin with a slash: name a folder, such as "app/"')
+    return prefix

@@ -256,7 +256,9 @@ class Member:
 
     def _merge_saved_keys(self, node: _native.Node, peers: dict[int, str]) -> None:
         """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
-        vacant_slots = [slot for slot in self._directory.slots() if slot not in peers]
+        assert self._slot
+        loaded_slot = self._slot.number if node.has_loaded_keys else None
+        vacant_slots = [slot for slot in self._directory.slots() if slot not in peers and slot != loaded_slot]
         failures = [wait(node.merge_saved(self._directory.data_dir(slot))) for slot in vacant_slots]
         self._damage = [
             f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "

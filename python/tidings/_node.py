@@ -155,6 +155,22 @@ class Node:
         """Like `delete`."""
         await self._write_async(key, None, timeout)
 
+    def delete_prefix(self, prefix: str, timeout: float | None = 5) -> None:
+        """Deletes all keys that begin with `prefix` in one step, and waits like `set`.
+
+        Raises:
+            ValueError: `prefix` is empty, or begins with a slash.
+        """
+        prefix = _arguments.deleted_prefix(prefix)
+        seconds = _arguments.timeout(timeout)
+        wait(self._lifecycle.node().delete_prefix(prefix), seconds, _UNCONFIRMED)
+
+    async def delete_prefix_async(self, prefix: str, timeout: float | None = 5) -> None:
+        """Like `delete_prefix`."""
+        prefix = _arguments.deleted_prefix(prefix)
+        seconds = _arguments.timeout(timeout)
+        await wait_async((await self._lifecycle.node_async()).delete_prefix(prefix), seconds, _UNCONFIRMED)
+
     def watch(
         self, prefix: str = "", callback: Callable[[dict[str, bytes]], object] | None = None
     ) -> Stream[dict[str, bytes]]:

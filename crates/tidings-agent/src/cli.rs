@@ -95,7 +95,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// List recent changes in node states and service health
+    /// List recent changes in node states, service health and shared keys
     Timeline(TimelineArgs),
     /// Compare the member lists of all nodes, to find partitions or lag
     Views {

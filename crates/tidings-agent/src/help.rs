@@ -61,7 +61,7 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
     ("shared get", ["tidings shared get flags/dark-mode", "tidings shared get flags/dark-mode -o wide"]),
     (
         "shared delete",
-        ["tidings shared delete flags/dark-mode", "tidings shared delete config/app --wait 1m"],
+        ["tidings shared delete flags/dark-mode", "tidings shared delete --prefix previews/pr-42/"],
     ),
     ("shared list", ["tidings shared list", "tidings shared list flags/ -o json"]),
     ("shared watch", ["tidings shared watch", "tidings shared watch flags/ --exec ./on-change.sh"]),
@@ -72,7 +72,10 @@ const COMMAND_EXAMPLES: &[(&str, [&str; 2])] = &[
             "tidings shared export flags/ | jq .",
         ],
     ),
-    ("shared import", ["tidings shared import backup.json", "tidings shared import flags.json --wait 1m"]),
+    (
+        "shared import",
+        ["tidings shared import backup.json", "tidings shared import flags.json --prune flags/ --dry-run"],
+    ),
     (
         "counter increment",
         [

@@ -762,9 +762,15 @@ impl ValueBody {
 
 impl From<&Value> for ValueBody {
     fn from(value: &Value) -> Self {
-        match value.as_str() {
-            Some(text) => Self::Text(text.to_owned()),
-            None => Self::Base64(BASE64_STANDARD.encode(value.as_bytes())),
+        value.as_bytes().into()
+    }
+}
+
+impl From<&[u8]> for ValueBody {
+    fn from(bytes: &[u8]) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Base64(BASE64_STANDARD.encode(bytes)),
         }
     }
 }

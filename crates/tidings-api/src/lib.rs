@@ -13,6 +13,7 @@ pub mod etag;
 pub mod instance_address;
 pub mod likely_mistakes;
 pub mod listen_address;
+pub mod shared_import;
 pub mod text_format;
 pub mod timeouts;
 pub mod timestamps;

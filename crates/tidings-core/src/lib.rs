@@ -98,7 +98,9 @@ mod wire;
 pub use gossiper::node_removal::{RemoveError, RemovedNode};
 pub use gossiper::{Gossiper, Identity};
 pub use programs::query::{ArrivalPath, NodeView, Query, QueryReply, TraceArrival};
-pub use programs::shared::{SharedSave, SharedStatus, SharedUpdate, SharedWriteId, SharedWriteState};
+pub use programs::shared::{
+    SharedChange, SharedHistory, SharedSave, SharedStatus, SharedUpdate, SharedWriteId, SharedWriteState,
+};
 pub use programs::topic::{
     Delivery, Gap, Publication, PublishError, PublisherSummary, Topic, TopicError, TopicReader,
 };
@@ -120,11 +122,12 @@ pub use types::config::{AddressFamily, Config, ConfigError, Mode, ParseModeError
 pub use types::key_value::{Entry, Key, KeyError, Lifetime, Value, WriteError};
 pub use types::node_name::{NameError, NodeId, NodeName};
 pub use types::rng::Rng;
-pub use types::shared::batch::{SharedBatch, SharedWriter};
+pub use types::shared::batch::{SharedBatch, SharedEffect, SharedWriter};
 pub use types::shared::entry::{CompactTombstone, SharedEntry};
 pub use types::shared::error::SharedError;
+pub use types::shared::key_summary::KeySummary;
 pub use types::shared::record::{NameHash, SharedRecord};
-pub use types::shared::store::SharedStore;
+pub use types::shared::store::{SharedItem, SharedStore};
 pub use types::snapshot::{
     ForgottenNode, Member, MemberState, NodeState, PhiBreakdown, Snapshot, VersionedValue,
 };

@@ -225,7 +225,15 @@ impl Timeline {
         changes.sort_by_key(|change| change.changed_at);
         let changes = changes.into_iter().map(TimelineChange::to_timeline_change_body).collect();
         let (counts, omitted) = inner.activity_counts.report_recent_counts(period, now_ms);
-        TimelineBody { at, began: format_timestamp(inner.started_at), changes, omitted, counts }
+        TimelineBody {
+            at,
+            began: format_timestamp(inner.started_at),
+            changes,
+            omitted,
+            counts,
+            shared_changes: Vec::new(),
+            shared_omitted_until: None,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, TimelineState> {

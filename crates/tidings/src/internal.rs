@@ -40,10 +40,13 @@ pub mod net {
 
 /// Further reads and writes of the [shared keys](crate::shared), and of their files.
 pub mod shared {
+    pub use tidings_core::{KeySummary, SharedEffect, SharedHistory, SharedItem, SharedStore};
+
     pub use crate::shared::node_methods::saved_map;
-    pub use crate::shared::packed_keys::{PackedKeys, import_packed};
+    pub use crate::shared::packed_keys::{PackedKeys, import_packed, preview_import};
     pub use crate::shared::scope::SharedScope;
-    pub use crate::shared::scoped_reads::{is_own_index, list_scope, peek, peek_index, scope_changed};
+    pub use crate::shared::scoped_reads::{history, peek, ready_store, scope_changed};
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;
+    pub use crate::shared::writing::effects;
 }

@@ -34,20 +34,20 @@ pub(crate) mod store;
 pub(crate) mod unheard_seed;
 pub(crate) mod warnings;
 pub(crate) mod watchers;
-mod writing;
+pub(crate) mod writing;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{Gossiper, SharedStore, SharedWriteId, Value};
+use tidings_core::{Gossiper, SharedEffect, SharedStore, SharedWriteId, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
 
 pub use self::reader::SharedReader;
 use self::reader::SharedSnapshot;
 pub use self::scope::SharedListing;
 use self::scope::SharedScope;
-use self::scoped_reads::{list_scope, scope_changed};
+use self::scoped_reads::scope_changed;
 use self::watchers::Subscription;
 use self::writing::WriteRequest;
 use crate::error::Error;
@@ -73,6 +73,7 @@ pub struct SharedKeys {
 pub struct SharedWrite {
     keys: Arc<SharedKeys>,
     record: Option<SharedRecord>,
+    effect: SharedEffect,
     id: SharedWriteId,
 }
 
@@ -124,7 +125,7 @@ impl SharedKeys {
 
     /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works if the node waits only because a
     /// seed is silent, or because the only saved keys are damaged. It ends that wait, and the imported values replace
-    /// any that turn up later.
+    /// any that turn up later. Keys that the import does not change keep their writer and time.
     pub async fn import(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
         self.apply(WriteRequest::Set { keys, is_import: true }).await
     }
@@ -145,10 +146,12 @@ impl SharedKeys {
         let is_earlier_deletion = |record: &&SharedRecord| {
             record.is_deleted() && writes.binary_search_by(|write| write.record().cmp(&Some(record))).is_err()
         };
-        let earlier: Vec<_> = store.records(prefix).filter(is_earlier_deletion).cloned().collect();
+        let earlier: Vec<_> = store.records(prefix).filter(is_earlier_deletion).collect();
         if !earlier.is_empty() {
             let id = self.node.run_in_driver(|driver, now| driver.core.confirm_shared_store(now)).await??;
-            writes.extend(self.new_writes(earlier, id));
+            writes.extend(
+                self.new_writes(earlier.into_iter().map(|record| (record, SharedEffect::Unchanged)), id),
+            );
             writes.sort_by(|one, other| one.record.cmp(&other.record));
         }
         Ok(writes)
@@ -157,12 +160,12 @@ impl SharedKeys {
     /// Returns the shared key `name`, or `None` if it does not exist.
     pub async fn get(&self, name: &str) -> Result<Option<SharedRecord>, Error> {
         SharedRecord::validate(name, b"")?;
-        Ok(list_scope(self, SharedScope::Key(name.to_owned())).await?.records.pop())
+        Ok(self.ready_store().await?.record(name).filter(|record| !record.is_deleted()).cloned())
     }
 
     /// Returns the shared keys whose names begin with `prefix`.
     pub async fn list(&self, prefix: &str) -> Result<SharedListing, Error> {
-        list_scope(self, SharedScope::Prefix(prefix.to_owned())).await
+        Ok(SharedListing::of(&self.ready_store().await?, prefix))
     }
 
     /// Lists keys at once, even if the node is not ready. Returns `None` unless the node has a store that is complete,
@@ -170,7 +173,7 @@ impl SharedKeys {
     pub async fn list_last_known(&self, prefix: &str) -> Result<Option<SharedListing>, Error> {
         let is_holder = self.status().await?.is_holder;
         let store = self.snapshot()?.store;
-        Ok(is_holder.then(|| SharedScope::Prefix(prefix.to_owned()).read(&store)))
+        Ok(is_holder.then(|| SharedListing::of(&store, prefix)))
     }
 
     /// Returns a reader that any thread can use without `await`, for example once per request.
@@ -242,18 +245,27 @@ impl SharedKeys {
             }
             None => WriteRequest::Delete(name.to_owned()),
         };
-        let nothing =
-            || SharedWrite { keys: Arc::new(self.clone()), record: None, id: SharedWriteId::default() };
+        let nothing = || SharedWrite {
+            keys: Arc::new(self.clone()),
+            record: None,
+            effect: SharedEffect::Unchanged,
+            id: SharedWriteId::default(),
+        };
         Ok(self.apply(request).await?.pop().unwrap_or_else(nothing))
     }
 
-    fn new_writes(
+    fn new_writes<'a>(
         &self,
-        records: impl IntoIterator<Item = SharedRecord>,
+        records: impl IntoIterator<Item = (&'a SharedRecord, SharedEffect)>,
         id: SharedWriteId,
     ) -> Vec<SharedWrite> {
         let keys = Arc::new(self.clone());
-        let to_write = |record| SharedWrite { keys: Arc::clone(&keys), record: Some(record), id };
+        let to_write = |(record, effect): (&SharedRecord, _)| SharedWrite {
+            keys: Arc::clone(&keys),
+            record: Some(record.clone()),
+            effect,
+            id,
+        };
         records.into_iter().map(to_write).collect()
     }
 
@@ -373,7 +385,7 @@ impl SharedWatch {
         self.keys.changed(&self.prefix, self.index).await.ok()?;
         let mut snapshots = self.keys.snapshots().ok()?;
         let snapshot = snapshots.wait_for(|snapshot| snapshot.readiness.is_ok()).await.ok()?;
-        let listing = SharedScope::Prefix(self.prefix.clone()).read(&snapshot.store);
+        let listing = SharedListing::of(&snapshot.store, &self.prefix);
         self.index = listing.index;
         Some(listing)
     }

@@ -1,9 +1,11 @@
 //! The JSON bodies of `/v1/shared`, and the part of the status that describes the shared keys.
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::NodeName;
 use tidings::shared::{SharedError, SharedRecord, SharedStatus};
-use tidings::{NodeName, Value};
 
 use crate::bodies::ValueBody;
 use crate::timestamps::format_timestamp;
@@ -37,13 +39,19 @@ pub struct SharedKeyBody {
 }
 
 /// The shared keys under a prefix.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SharedListBody {
     /// Send this number to the same agent as `index` to wait for the next change. It is 1 if the agent has never seen
     /// a key under the prefix, not even a deleted one.
     pub index: u64,
     /// The keys, sorted by name.
     pub keys: Vec<SharedKeyBody>,
+    /// The folders, sorted by prefix. Absent if there is none, and without `separator`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<SharedFolderBody>,
+    /// Present if `limit` has cut the listing short. Send it as `start` to get the rest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
     /// Why the keys may be out of date. Absent normally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -58,37 +66,111 @@ pub struct SharedListBody {
     pub hint: Option<String>,
 }
 
-/// Shared keys to set in one step. A list of shared keys has this form too.
+/// The keys of a listing that have the same prefix up to its `separator`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct SharedImportBody {
-    /// The keys. If a name occurs twice, its last value counts.
-    pub keys: Vec<ImportedKeyBody>,
+pub struct SharedFolderBody {
+    /// That prefix, which ends with the separator.
+    pub prefix: String,
+    /// The number of keys under it, at any depth.
+    pub keys: usize,
 }
 
-/// One key of an import.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+/// Shared keys to set in one step. A list of shared keys has this form too, and its other fields are ignored.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SharedImportBody")]
+pub struct SharedImportBody<Keys = Vec<ImportedKeyBody>> {
+    /// The keys. A name may occur twice only with the same value and flags.
+    pub keys: Keys,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub never_written: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unusable_map: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+}
+
+/// One key of an import. Its `stamp`, `writer`, `written_at` and `warning` are ignored.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct ImportedKeyBody {
     /// The name of the key.
     pub key: String,
-    #[serde(flatten)]
-    #[schemars(with = "ValueBody")]
-    pub value: Option<ValueBody>,
+    /// The value as text. Give either this or `value_base64`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The value encoded as base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_base64: Option<String>,
     /// A number to store with the value.
     #[serde(default)]
     pub flags: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The result of an import.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SharedImportResultBody {
-    /// The number of keys that were set.
+    /// The number of keys in the import, including those that it left unchanged.
     pub imported: usize,
-    /// Whether another node keeps each of them.
+    /// Absent from the answer of an agent of 0.1.5.
+    #[serde(flatten)]
+    pub counts: Option<SharedEffectCountsBody>,
+    /// Present only in a dry run: the keys that would change, sorted by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Vec<SharedEffectBody>>,
+    /// Whether another node keeps each key. It is false in a dry run.
     pub confirmed: bool,
     /// Present with the status 202, which means that the wait for a confirmation timed out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// Why the import may be a mistake. Absent normally.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+}
+
+/// How many keys an import has changed, or would change.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SharedEffectCountsBody {
+    /// The number of new keys.
+    pub added: usize,
+    /// The number of keys with another value or other flags.
+    pub changed: usize,
+    /// The number of pruned keys.
+    pub deleted: usize,
+}
+
+/// What an import would do to one key.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedEffectBody {
+    /// The name of the key.
+    pub key: String,
+    /// `add`, `change` or `delete`.
+    pub action: String,
+}
+
+/// The result of deleting the shared keys under a prefix.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedPrefixDeletionBody {
+    /// The number of keys that were deleted.
+    pub deleted: usize,
+    /// Whether another node keeps the deletions. It is false if no other node could, or if nothing was written.
+    pub confirmed: bool,
+    /// Present with the status 202, which means that the wait for a confirmation timed out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Why nothing was deleted. Absent normally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
@@ -147,7 +229,7 @@ impl From<&SharedRecord> for SharedKeyBody {
     fn from(record: &SharedRecord) -> Self {
         Self {
             key: record.name().to_owned(),
-            value: ValueBody::from(&Value::from(record.value())),
+            value: ValueBody::from(record.value()),
             stamp: record.stamp(),
             writer: record.writer().to_owned(),
             written_at: format_timestamp(record.written_at()),
@@ -158,14 +240,14 @@ impl From<&SharedRecord> for SharedKeyBody {
 }
 
 impl ImportedKeyBody {
-    /// Returns the value, or describes why the key cannot be written.
-    pub fn decode_value(&self) -> Result<Vec<u8>, String> {
-        let Self { key, value, .. } = self;
-        let value = value.as_ref().and_then(|value| value.to_bytes().ok());
-        let value =
-            value.ok_or_else(|| format!("{key:?} needs a string in `value`, or base64 in `value_base64`"))?;
-        SharedRecord::validate(key, &value).map_err(|error| format!("{key:?}: {error}"))?;
-        Ok(value)
+    /// Encodes the value in base64, because escaped text can be six times as long.
+    pub fn new(name: &str, value: &[u8], flags: u64) -> Self {
+        Self {
+            key: name.to_owned(),
+            value_base64: Some(BASE64_STANDARD.encode(value)),
+            flags,
+            ..Self::default()
+        }
     }
 }
 

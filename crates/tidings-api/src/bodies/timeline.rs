@@ -4,9 +4,11 @@
 //! detector's reasons, such as failed probes or the time without contact.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::internal::shared::KeySummary;
 use tidings::membership::{CrashEvidence, UnreachableCause};
 
 use crate::bodies::AccuserBody;
@@ -24,6 +26,58 @@ pub struct TimelineBody {
     /// The number of additional changes that occurred, but that the agent has since discarded.
     pub omitted: u64,
     pub counts: CountSeriesBody,
+    /// The changes of shared keys, oldest first.
+    #[serde(default)]
+    pub shared_changes: Vec<SharedChangeBody>,
+    /// Present if the agent has discarded the changes of shared keys up to this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_omitted_until: Option<String>,
+}
+
+/// What one request has changed in the shared keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SharedChangeBody {
+    /// When the request was made, by its writer's clock.
+    pub at: String,
+    /// The node that accepted the request. Absent for deletions that reached this agent after their writer was forgotten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<String>,
+    /// The keys that were created, or got another value or other flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set: Option<KeySummaryBody>,
+    /// The keys that were deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<KeySummaryBody>,
+}
+
+/// Some shared keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeySummaryBody {
+    /// The number of keys.
+    pub count: usize,
+    /// Up to five of their names.
+    pub names: Vec<String>,
+    /// The longest text with which all names begin.
+    pub prefix: String,
+}
+
+impl KeySummaryBody {
+    /// Returns `None` if there is no key.
+    pub fn new(KeySummary { count, names, prefix }: KeySummary) -> Option<Self> {
+        (count > 0).then_some(Self { count, names, prefix })
+    }
+}
+
+impl fmt::Display for KeySummaryBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.names.join(", ");
+        match (self.count, self.prefix.as_str()) {
+            (1, _) => write!(f, "shared key {names}"),
+            (count, _) if count == self.names.len() => write!(f, "shared keys {names}"),
+            (count, "") => write!(f, "{count} shared keys, such as {names}"),
+            (count, prefix) => write!(f, "{count} shared keys under {prefix}"),
+        }
+    }
 }
 
 /// A change of a node's state, or of a service instance's health.

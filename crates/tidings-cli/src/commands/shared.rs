@@ -4,15 +4,17 @@ mod import;
 mod import_file;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tidings::shared::SharedRecord;
-use tidings_api::bodies::shared_keys::{SharedKeyBody, SharedListBody, SharedWriteBody};
+use tidings_api::bodies::shared_keys::{
+    SharedKeyBody, SharedListBody, SharedPrefixDeletionBody, SharedWriteBody,
+};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
-use tidings_api::text_format::{escape_for_terminal, shell_quote};
+use tidings_api::text_format::{escape_for_terminal, format_count, shell_quote};
 
 use crate::client::{AgentClient, ClientArgs, RequestError, percent_encode};
 use crate::commands::kv::{format_value_preview, print_value, read_value_from_stdin};
@@ -40,10 +42,14 @@ pub enum SharedCommand {
         #[command(flatten)]
         client_args: ClientArgs,
     },
-    /// Delete a shared key, and wait until another node knows
+    /// Delete a shared key or a folder, and wait until another node knows
     Delete {
         /// The name of the key
-        key: String,
+        #[arg(required_unless_present = "prefix")]
+        key: Option<String>,
+        /// Delete all keys whose names begin with this text, in one step. End it with a slash to name a folder
+        #[arg(long, conflicts_with = "key")]
+        prefix: Option<String>,
         #[command(flatten)]
         args: SharedWriteArgs,
     },
@@ -58,16 +64,10 @@ pub enum SharedCommand {
         #[command(flatten)]
         args: PrefixArgs,
     },
-    /// Print shared keys as JSON, for `tidings shared import`
+    /// Print shared keys as JSON, for `tidings shared import`. Fails if there is none
     Export(PrefixArgs),
-    /// Write all keys of an export in one step, or none of them. Other keys stay as they are
-    Import {
-        /// The output of `tidings shared export` or `consul kv export`, `-` for stdin, or a `shared-` directory from a
-        /// data directory
-        file: PathBuf,
-        #[command(flatten)]
-        args: SharedWriteArgs,
-    },
+    /// Write all keys of an export in one step, or none of them. Other keys stay, unless you pass --prune
+    Import(import::ImportArgs),
 }
 
 #[derive(Debug, Args)]
@@ -100,14 +100,17 @@ pub fn run(command: SharedCommand) -> Result<(), CliError> {
             };
             args.report("set", args.client()?.put(&write_path(&key, args.wait), &value, None))
         }
-        SharedCommand::Delete { key, args } => {
+        SharedCommand::Delete { key: None, prefix, args } => {
+            delete_prefix(&prefix.unwrap_or_default(), &args)
+        }
+        SharedCommand::Delete { key: Some(key), args, .. } => {
             args.report("deleted", args.client()?.delete(&write_path(&key, args.wait), None))
         }
         SharedCommand::Get { key, client_args } => get(&key, &client_args),
         SharedCommand::List(args) => list(&args),
         SharedCommand::Export(args) => export(&args),
         SharedCommand::Watch { exec, args } => watch(exec.as_deref(), &args),
-        SharedCommand::Import { file, args } => import::run(&file, &args),
+        SharedCommand::Import(args) => import::run(&args),
     }
 }
 
@@ -175,6 +178,16 @@ fn finish_write(warning: Option<String>, hint: Option<&str>) -> Result<(), CliEr
     ))
 }
 
+fn delete_prefix(prefix: &str, args: &SharedWriteArgs) -> Result<(), CliError> {
+    let path = format!("/v1/shared?prefix={}&wait={}ms", percent_encode(prefix), args.wait.as_millis());
+    let body = args.client()?.delete(&path, None)?;
+    output::print_object(args.client_args.output_args.output, &body, |result: SharedPrefixDeletionBody| {
+        Ok(format!("deleted {} under {}", format_count(result.deleted, "key"), escape_for_terminal(prefix)))
+    })?;
+    let SharedPrefixDeletionBody { warning, hint, .. } = output::parse_response(&body)?;
+    finish_write(warning, hint.as_deref())
+}
+
 fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.get(&format!("/v1/shared/{}", percent_encode(key)))?;
     let entry: SharedKeyBody = output::parse_response(&body)?;
@@ -199,10 +212,15 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
             "keep your last export, and start a node that has the keys; a new cluster needs no export yet";
         return Err(CliError::new(ExitKind::Failed, "there is nothing to export", fix));
     }
-    if let Some(prefix) = args.prefix.as_ref().filter(|prefix| !prefix.is_empty() && list.keys.is_empty()) {
-        print_warning(&format!(
-            "no shared key begins with the prefix {prefix:?}: to write a file, run \
-             `tidings shared export >FILE.new && mv FILE.new FILE`"
+    if list.keys.is_empty() {
+        let prefix = args.prefix.as_deref().unwrap_or_default();
+        let reason = if prefix.is_empty() { "exists".to_owned() } else { format!("begins with {prefix:?}") };
+        let fix = "keep your last export, and run `tidings shared list` to see the keys; to write a file, run \
+                   `tidings shared export >FILE.new && mv FILE.new FILE`";
+        return Err(CliError::new(
+            ExitKind::Failed,
+            format!("there is nothing to export: no shared key {reason}"),
+            fix,
         ));
     }
     output::print_line(&body)

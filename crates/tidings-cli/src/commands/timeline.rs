@@ -1,4 +1,4 @@
-//! Implements `tidings timeline`, which lists the recent changes of nodes and service instances.
+//! Implements `tidings timeline`, which lists the recent changes of nodes, service instances and shared keys.
 //!
 //! `tidings why` uses the same descriptions for the history of a single node.
 
@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Args;
-use tidings_api::bodies::timeline::{EvidenceBody, TimelineBody, TimelineChangeBody};
+use tidings_api::bodies::timeline::{EvidenceBody, SharedChangeBody, TimelineBody, TimelineChangeBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_count, format_duration};
@@ -55,11 +55,21 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
         let instance = if instance.is_empty() { "-".to_owned() } else { instance.join(" ") };
         vec![change.at.clone(), escape_for_terminal(&change.node), instance, describe_change(change)]
     });
+    let mut rows: Vec<_> = rows.chain(timeline.shared_changes.iter().map(shared_change_row)).collect();
+    rows.sort_by(|one, other| one[0].cmp(&other[0]));
+    let change_count = format_count(rows.len(), "change");
     let mut lines = Vec::new();
-    if !timeline.changes.is_empty() {
+    if let Some(time) = &timeline.shared_omitted_until {
+        lines
+            .push(format!("changes of shared keys up to {} are no longer stored", escape_for_terminal(time)));
+    }
+    if !rows.is_empty() {
         lines.push(output::format_table(&columns, rows));
     }
-    let writes = timeline.counts.values.iter().map(|bucket| bucket.writes as usize).sum();
+    let shared_keys =
+        timeline.shared_changes.iter().flat_map(|change| change.set.iter().chain(&change.deleted));
+    let owned_writes = timeline.counts.values.iter().map(|bucket| bucket.writes as usize);
+    let writes = owned_writes.chain(shared_keys.map(|keys| keys.count)).sum();
     // The timeline does not reach back beyond the start of the agent.
     let covered_duration =
         elapsed_since(&timeline.began).map_or(since, |agent_uptime| agent_uptime.min(since));
@@ -68,13 +78,18 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     } else {
         format!(" ({} more no longer stored)", timeline.omitted)
     };
-    let change_count = format_count(timeline.changes.len(), "change");
     lines.push(format!(
         "{change_count}{omitted_suffix} and {} in the last {}",
         format_count(writes, "key write"),
         format_duration(covered_duration)
     ));
     lines.join("\n")
+}
+
+fn shared_change_row(SharedChangeBody { at, writer, set, deleted }: &SharedChangeBody) -> Vec<String> {
+    let set = set.iter().map(|keys| format!("set {keys}"));
+    let parts: Vec<_> = set.chain(deleted.iter().map(|keys| format!("deleted {keys}"))).collect();
+    [at, writer.as_deref().unwrap_or("(unknown)"), "-", &parts.join("; ")].map(escape_for_terminal).into()
 }
 
 /// Describes a change of a node's state or of a service instance's health as text for the user.
@@ -146,6 +161,8 @@ mod tests {
             ],
             omitted: 3,
             counts: CountSeriesBody { every_ms: 10_000, values: vec![bucket] },
+            shared_changes: Vec::new(),
+            shared_omitted_until: None,
         };
         expect![[r#"
             TIME                      NODE   INSTANCE  CHANGE

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::{Value, json};
-use tidings_core::SharedRecord;
+use serde::Serialize;
+use tidings_core::{SharedItem, SharedRecord, SharedStore};
 
 use super::query_params::QueryParams;
 use super::{ReadEndpoint, ReadRequest};
@@ -88,27 +88,50 @@ impl KvRequest {
         })
     }
 
-    /// Returns the JSON response to a read that has found `records`, or `None` if Consul would respond with 404.
-    #[must_use]
-    pub fn to_json(&self, records: &[SharedRecord]) -> Option<String> {
-        let mut items: Vec<_> = records.iter().map(|record| self.to_item(record)).collect();
-        items.dedup();
-        let lists_root = self.separator.is_some() && self.key.is_empty();
-        (lists_root || !items.is_empty()).then(|| Value::from(items).to_string())
+    /// Returns what a read finds in `store`.
+    pub fn items<'a>(&'a self, store: &'a SharedStore) -> impl Iterator<Item = SharedItem<'a>> {
+        // A name sorts before all others that begin with it.
+        let items = store.list(&self.key, self.separator.as_deref().unwrap_or_default(), "");
+        items.take_while(|item| self.is_recursive || item.name() == self.key)
     }
 
-    fn to_item(&self, record: &SharedRecord) -> Value {
-        let name = record.name();
-        let Some(separator) = &self.separator else {
-            let value = (!record.value().is_empty()).then(|| BASE64_STANDARD.encode(record.value()));
-            let stamp = record.stamp();
-            return json!({
-                "LockIndex": 0, "Key": name, "Flags": record.flags(), "Value": value,
-                "CreateIndex": stamp, "ModifyIndex": stamp,
-            });
+    /// Returns the JSON response to a read of `store`, or `None` if Consul would respond with 404.
+    #[must_use]
+    pub fn to_json(&self, store: &SharedStore) -> Option<String> {
+        let mut items = self.items(store).peekable();
+        let lists_root = self.separator.is_some() && self.key.is_empty();
+        if items.peek().is_none() && !lists_root {
+            return None;
+        }
+        let json = if self.separator.is_some() {
+            serde_json::to_string(&Vec::from_iter(items.map(SharedItem::name)))
+        } else {
+            serde_json::to_string(&Vec::from_iter(items.filter_map(SharedItem::record).map(KvEntry::from)))
         };
-        let rest = name.strip_prefix(&self.key).filter(|_| !separator.is_empty());
-        let cut_len = rest.and_then(|rest| rest.split_once(separator)).map_or(0, |(_, cut)| cut.len());
-        name[..name.len() - cut_len].into()
+        Some(json.expect("strings and numbers can be serialized"))
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct KvEntry<'a> {
+    lock_index: u64,
+    key: &'a str,
+    flags: u64,
+    value: Option<String>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'a> From<&'a SharedRecord> for KvEntry<'a> {
+    fn from(record: &'a SharedRecord) -> Self {
+        Self {
+            lock_index: 0,
+            key: record.name(),
+            flags: record.flags(),
+            value: (!record.value().is_empty()).then(|| BASE64_STANDARD.encode(record.value())),
+            create_index: record.stamp(),
+            modify_index: record.stamp(),
+        }
     }
 }

@@ -3,6 +3,8 @@
 pub(crate) mod batch;
 pub(crate) mod entry;
 pub(crate) mod error;
+pub(crate) mod key_summary;
+mod name_tree;
 pub(crate) mod record;
 pub(crate) mod store;
 pub(crate) mod tree;

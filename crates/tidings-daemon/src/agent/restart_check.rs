@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tidings::diagnostics::DiskHealth;
-use tidings::internal::shared::{SharedScope, peek};
+use tidings::internal::shared::peek;
 use tidings::{Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
@@ -142,7 +142,7 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
 }
 
 fn has_shared_keys(node: &Node) -> Result<bool, tidings::Error> {
-    Ok(!peek(&node.shared()?, &SharedScope::Prefix(String::new()))?.records.is_empty())
+    Ok(peek(&node.shared()?)?.key_count("") > 0)
 }
 
 /// Binds the ports that have changed, all at once so that they cannot clash with each other.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tidings::internal::shared::{SharedScope, peek};
+use tidings::internal::shared::peek;
 use tidings::shared::SharedError;
 use tidings::{Error, Node};
 use tokio::sync::watch;
@@ -64,9 +64,9 @@ async fn wait_for_contact(node: &Node, interval: Duration) -> Result<(), Error> 
 
 async fn wait_for_first_key(node: &Node) -> Result<(), Error> {
     let shared = node.shared()?;
-    let listing = peek(&shared, &SharedScope::Prefix(String::new()))?;
-    if listing.is_never_written {
-        shared.changed("", listing.index).await?;
+    let store = peek(&shared)?;
+    if store.is_empty() {
+        shared.changed("", store.prefix_index("")).await?;
     }
     Ok(())
 }

@@ -91,7 +91,8 @@ impl ConsulApi {
             && let Some(request) = kv_request
         {
             let request = request.map_err(request_error_response)?;
-            return Ok(self.handle_kv_request(&method, &parts.uri, &request, &body).await);
+            let client = parts.extensions.get().copied().unwrap_or_default();
+            return Ok(self.handle_kv_request(client, &method, &parts.uri, &request, &body).await);
         }
         // Most routes ignore the body. The others parse it as JSON, which refuses malformed text.
         let body = decode_text(&body).map(String::from).map_or(body, Bytes::from);

@@ -41,6 +41,7 @@ use crate::http::access_control::ConnectionKind;
 use crate::http::access_control::exempt_paths::is_monitoring_path;
 use crate::http::memory_budget::MemoryBudget;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::state::shared_write_log::ClientAddress;
 use crate::limits;
 use connection_limit::{ConnectionLimiter, ConnectionPermit};
 use listeners::{AcceptedConnection, Listeners};
@@ -216,15 +217,19 @@ impl HttpServer {
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (stream, peer) = match connection {
             AcceptedConnection::Unix(stream) => {
-                return self.serve_http(stream, ConnectionKind::UnixSocket, watcher, permit).await;
+                return self
+                    .serve_http(stream, (ConnectionKind::UnixSocket, ClientAddress(None)), watcher, permit)
+                    .await;
             }
             AcceptedConnection::Tcp(stream, peer) => (stream, peer),
         };
         if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%error, "cannot set the socket options of an API connection");
         }
+        let client = ClientAddress(Some(peer));
+        let plaintext_origin = (ConnectionKind::from_plaintext_peer(peer), client);
         let Some(tls_config) = tls_config else {
-            return self.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await;
+            return self.serve_http(stream, plaintext_origin, watcher, permit).await;
         };
         let handshake = async {
             let mut first_byte = [0];
@@ -238,19 +243,19 @@ impl HttpServer {
             _ = shutdown_receiver.changed() => return Ok(()),
         };
         match handshake_result? {
-            Ok(stream) => self.serve_http(stream, ConnectionKind::Tls, watcher, permit).await,
+            Ok(stream) => self.serve_http(stream, (ConnectionKind::Tls, client), watcher, permit).await,
             Err(stream) => {
                 let server = Self { routes: self.plain_http_rejection_routes.clone(), ..self };
-                server.serve_http(stream, ConnectionKind::from_plaintext_peer(peer), watcher, permit).await
+                server.serve_http(stream, plaintext_origin, watcher, permit).await
             }
         }
     }
 
-    /// Serves HTTP/1 requests on `stream`, and attaches `connection_kind` to each request.
+    /// Serves HTTP/1 requests on `stream`, and attaches `connection_kind` and `client` to each request.
     async fn serve_http<S>(
         self,
         stream: S,
-        connection_kind: ConnectionKind,
+        (connection_kind, client): (ConnectionKind, ClientAddress),
         watcher: Watcher,
         permit: &Arc<ConnectionPermit>,
     ) -> Result<(), Box<dyn Error + Send + Sync>>
@@ -262,6 +267,7 @@ impl HttpServer {
         let permit = Arc::clone(permit);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(connection_kind);
+            request.extensions_mut().insert(client);
             let request_guard = permit.begin_request();
             let routes = routes.clone();
             let limits = limits.clone();

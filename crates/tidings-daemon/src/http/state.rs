@@ -9,6 +9,7 @@ pub(super) mod one_way_link_detection;
 pub mod propagation_settings;
 mod publish_refusals;
 pub(crate) mod shared_access;
+pub(crate) mod shared_write_log;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -62,6 +63,8 @@ pub struct AppState {
     pub(super) watcher_permits: Arc<Semaphore>,
     /// Admits one import of shared keys at a time, because each can take hundreds of megabytes.
     pub(super) import_turn: tokio::sync::Mutex<()>,
+    /// Admits one large listing of shared keys at a time.
+    large_listing_turn: Arc<tokio::sync::Mutex<()>>,
     pub(super) max_watchers: usize,
     pub(super) started_at: Instant,
     /// The agent's start time on the wall clock, in RFC 3339 format.
@@ -137,6 +140,7 @@ impl AppState {
             accepts_shared_writes,
             watcher_permits: reader_permits,
             import_turn: tokio::sync::Mutex::default(),
+            large_listing_turn: Arc::default(),
             max_watchers: max_readers,
             started_at,
             started_at_rfc3339: timestamps::timestamp_now(),

@@ -5,6 +5,9 @@ import { formatInstance, formatKey, pluralise, quoteName, shortName, truncate } 
 
 /** @import { TimelineChange } from "./endpoints.js" */
 
+/** A change of more shared keys gives only their number and prefix. */
+const MAX_NAMED_SHARED_KEYS = 2;
+
 /**
  * Maps a node's new state to the phrase that describes the change.
  * @type {Record<string, string>}
@@ -78,30 +81,23 @@ const ASSUMED_PREVIOUS_STATE = {
 export const describeChanges = (changes) =>
   changes.map((change) => ({ at: Date.parse(change.at), text: describeChange(change) })).reverse();
 
-/** A node's consecutive shared writes are one change if they are at most this far apart, as in an import. */
-const SHARED_WRITE_GAP_MS = 5_000;
+/** @param {import("./endpoints.js").KeySummary} keys */
+function describeSharedKeys({ count, names, prefix }) {
+  const quote = (/** @type {string} */ name) => quoteName(truncate(formatKey(name), 40));
+  if (count <= MAX_NAMED_SHARED_KEYS) return `the shared ${count > 1 ? "keys" : "key"} ${names.map(quote).join(" and ")}`;
+  return `${pluralise(count, "shared key")}${prefix ? ` under ${quote(prefix)}` : `, such as ${quote(names[0])}`}`;
+}
 
 /**
- * Describes the writes after `since` that set the current values of shared keys, newest first.
- * @param {import("./endpoints.js").SharedKey[]} keys
- * @param {number} since
+ * Returns the time and description of each change of the shared keys, newest first.
+ * @param {import("./endpoints.js").SharedChange[]} changes
  * @returns {{at: number, text: string}[]}
  */
-export function describeSharedWrites(keys, since) {
-  const writes = keys
-    .map(({ key, writer, written_at: writtenAt }) => ({ key, writer, at: Date.parse(writtenAt) }))
-    .filter(({ at }) => at > since)
-    .sort((a, b) => b.at - a.at);
-  /** @type {(typeof writes)[]} */
-  const batches = [];
-  for (const [i, write] of writes.entries()) {
-    if (writes[i - 1]?.writer !== write.writer || writes[i - 1].at - write.at > SHARED_WRITE_GAP_MS) batches.push([]);
-    batches[batches.length - 1].push(write);
-  }
-  return batches.map((batch) => {
-    const { key, writer, at } = batch[0];
-    const written =
-      batch.length > 1 ? pluralise(batch.length, "shared key") : `the shared key ${quoteName(truncate(formatKey(key), 40))}`;
-    return { at, text: `${shortName(writer)} wrote ${written}` };
-  });
-}
+export const describeSharedChanges = (changes) =>
+  changes
+    .map(({ at, writer, set, deleted }) => {
+      const parts = [set && `wrote ${describeSharedKeys(set)}`, deleted && `deleted ${describeSharedKeys(deleted)}`];
+      const subject = writer ? shortName(writer) : "An unknown node";
+      return { at: Date.parse(at), text: `${subject} ${parts.filter(Boolean).join(", and ")}` };
+    })
+    .reverse();

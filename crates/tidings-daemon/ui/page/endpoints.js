@@ -5,6 +5,7 @@
 
 import { hasDeparted } from "./cluster.js";
 import { presentChanges, presentInstance } from "./responses.js";
+import { currentListingRequest, listingPath } from "./shared-listing.js";
 import { applyWriteTimes } from "./store.js";
 import { parseViews, recordConfirmedWrites } from "./views.js";
 
@@ -78,8 +79,17 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} at
  * @property {string} began when the agent started
  * @property {TimelineChange[]} changes oldest first
+ * @property {SharedChange[]} [shared_changes] oldest first
  * @property {number} omitted
  * @property {{every_ms: number, values: {at: string, writes: number, live: number, suspected: number, unreachable: number}[]}} counts
+ *
+ * @typedef SharedChange What one request has changed in the shared keys.
+ * @property {string} at
+ * @property {string} [writer]
+ * @property {KeySummary} [set]
+ * @property {KeySummary} [deleted]
+ *
+ * @typedef {{count: number, names: string[], prefix: string}} KeySummary
  *
  * @typedef Topic A topic on which nodes have published.
  * @property {string} topic
@@ -93,8 +103,11 @@ import { parseViews, recordConfirmedWrites } from "./views.js";
  * @property {string} written_at
  * @property {number} [flags] a 64-bit integer, which parsing may have rounded
  *
- * @typedef SharedListing The last good listing of the shared keys.
+ * @typedef SharedListing The last good page of a folder or of a search of the shared keys.
+ * @property {import("./shared-listing.js").ListingRequest} [request] what the page lists
  * @property {SharedKey[]} [keys]
+ * @property {{prefix: string, keys: number}[]} [folders]
+ * @property {string} [next] the name at which the next page begins
  * @property {string} [warning]
  * @property {boolean} [never_written] whether the agent has never seen a shared key; any `keys` are then from an earlier listing
  * @property {string} [unusable_map] why the agent cannot use the map on its disk
@@ -210,12 +223,14 @@ export function defineFeeds(app) {
       },
     },
     shared: {
-      path: () => "v1/shared",
-      // The listing can be large, so it is polled rarely. `onStatus` refreshes it when it changes.
+      path: () => listingPath(currentListingRequest(app)),
+      // `onStatus` refreshes the listing when it changes.
       intervalMs: () => (app.shared.error ? 2_000 : 30_000),
       onResponse: (body) => {
+        const { keys = [], folders } = app.shared;
+        const request = currentListingRequest(app);
         // The store may have been lost, in which case this page may have the only copy.
-        app.shared = body.never_written ? { ...body, keys: app.shared.keys ?? [] } : body;
+        app.shared = body.never_written ? { ...body, request, keys, folders } : { ...body, request };
       },
       onError(error) {
         app.shared.error = error;
@@ -283,7 +298,8 @@ function onStatus(app, status) {
     (sample) => sample.sampledAt > latest.sampledAt - 60_000 && sample.rounds <= rounds,
   );
   const previousShared = app.status?.shared;
-  if (status.shared?.index !== previousShared?.index || status.shared?.ready !== previousShared?.ready) app.refreshFeed("shared");
+  if (status.shared?.index !== previousShared?.index || status.shared?.ready !== previousShared?.ready)
+    for (const name of ["shared", "timeline"]) app.refreshFeed(name);
   app.status = status;
   app.trafficSamples = [...recentSamples, latest];
   const oldest = app.trafficSamples[0];

@@ -5,6 +5,8 @@ import { renderDestructiveButton } from "./confirmation.js";
 import { h } from "./dom.js";
 import { formatKey, formatList, formatNumber, pluralise, quoteName, shortName, truncate, truncateMiddle } from "./format.js";
 import { deleteKey, openEditor, renderEditor } from "./key-editor.js";
+import { routeUrl } from "./routes.js";
+import { turnToPage } from "./shared-listing.js";
 import { sharedKeyColumns } from "./tables/key-columns.js";
 import { isNarrowScreen, renderTable, sortAgainButton, sortRowsStably, sortableHeaders } from "./tables/table.js";
 
@@ -38,21 +40,20 @@ const nodeLink = (/** @type {string} */ name) => h("a", { href: nodeUrl(name), t
  * @param {SharedKey[]} matches the keys that match the search
  */
 export function renderSharedKeys(app, matches) {
-  /** @type {{ready: boolean, writable: boolean, waiting_for: string[]} | undefined} */
+  /** @type {{ready: boolean, writable: boolean, keys: number, waiting_for: string[]} | undefined} */
   const status = app.status?.shared;
   if (!status) return null;
-  const { keys, warning, error, never_written: isNeverWritten, unusable_map: unusableMap } = app.shared;
+  const { keys, folders = [], warning, error, never_written: isNeverWritten, unusable_map: unusableMap } = app.shared;
   const { find: query = "", "shared-sort": sort = "key" } = app.route.params;
+  const folderRows = query ? [] : folders.map((folder) => folderRow(app, folder));
   const columns = sharedKeyColumns(app.now);
   const { rows, movedCount } = sortRowsStably(app, TABLE_ID, matches, columns, sort, (row) => row.key);
   const shownColumns = isNarrowScreen(app) ? columns.filter(({ id }) => id === "key" || id === "written") : columns;
   const isStale = Boolean(error) || !status.ready;
   // An empty list from before an error is no evidence that the cluster has no keys.
-  const isKnown = keys && (keys.length > 0 || !isStale);
-  const isLost = isNeverWritten && Boolean(keys?.length);
-  const count =
-    isKnown &&
-    `${query ? `${formatNumber(rows.length)} of ` : ""}${pluralise(keys.length, isLost ? "last known shared key" : "shared key")}.`;
+  const isKnown = keys && (keys.length + folders.length > 0 || !isStale);
+  const isLost = isNeverWritten && Boolean(keys?.length || folders.length);
+  const count = isKnown && describeCount(app, rows.length);
   const writeButton = button("Write a shared key", () => openEditor(app, "shared"), { isSmall: true });
   return h(
     "section",
@@ -64,6 +65,7 @@ export function renderSharedKeys(app, matches) {
       sortAgainButton(app, TABLE_ID, movedCount),
       status.writable && h("p", { key: "write", class: "grouping" }, writeButton),
     ),
+    !query && renderBreadcrumbs(app),
     h("p", null, count || "The shared keys are not known yet."),
     status.waiting_for.length > 0 && h("p", null, `The agent is waiting for ${formatList(status.waiting_for, 8)}.`),
     isKnown && isNeverWritten && (isLost ? renderWarning(LOST_STORE_WARNING) : h("p", { class: "muted" }, NEW_STORE_NOTE)),
@@ -71,15 +73,65 @@ export function renderSharedKeys(app, matches) {
     isKnown && isStale && renderWarning("This list may be stale, because it cannot be refreshed."),
     error ? renderError(error) : warning && renderWarning(warning),
     renderEditor(app, "shared"),
-    rows.length > 0 &&
+    rows.length + folderRows.length > 0 &&
       renderTable(app, {
         id: TABLE_ID,
         label: "Shared keys",
         headers: sortableHeaders(app, shownColumns, sort, "key", "shared-sort"),
         widths: isNarrowScreen(app) ? [68, 32] : [30, 40, 17, 13],
-        rows: rows.flatMap((row) => tableRows(app, row, columns)),
+        rows: [...folderRows, ...rows.flatMap((row) => tableRows(app, row, columns))],
       }),
+    renderPageButtons(app),
   );
+}
+
+/**
+ * Says how many keys the listing stands for.
+ * @type {(app: App, matchCount: number) => string}
+ */
+function describeCount({ shared, status, route }, matchCount) {
+  const { request, keys = [], folders = [], next, never_written: isNeverWritten } = shared;
+  const listedCount = folders.reduce((sum, folder) => sum + folder.keys, keys.length);
+  if (isNeverWritten && listedCount) return `${pluralise(listedCount, "last known shared key")}.`;
+  const isPartial = Boolean(next || request?.start);
+  const onThisPage = isPartial ? " on this page" : "";
+  const total = pluralise(status.shared.keys, "shared key");
+  if (route.params.find?.trim()) return request?.search ? `${formatNumber(matchCount)} of ${total}${onThisPage}.` : "Searching…";
+  if (request?.folder)
+    return `${pluralise(listedCount, "shared key")} under ${quoteName(formatKey(request.folder))}${onThisPage}.`;
+  return `${isPartial || request?.search ? total : pluralise(listedCount, "shared key")}.`;
+}
+
+/** @type {(app: App, folder: string, text: string) => import("./dom.js").Content} */
+const folderLink = (app, folder, text) =>
+  h("a", { href: routeUrl("keys", "", { ...app.route.params, folder }), onclick: focusSharedKeys }, truncateMiddle(text, 60));
+
+/** @param {App} app */
+function renderBreadcrumbs(app) {
+  const names = app.route.params.folder?.match(/[^/]*\//g);
+  if (!names) return null;
+  const links = names.map((name, i) => [" ", folderLink(app, names.slice(0, i + 1).join(""), formatKey(name))]);
+  return h("nav", { key: "folders", "aria-label": "Folders" }, folderLink(app, "", "All keys"), links);
+}
+
+/** @type {(app: App, folder: {prefix: string, keys: number}) => import("./tables/table.js").TableRow} */
+const folderRow = (app, { prefix, keys }) => ({
+  key: `folder ${prefix}`,
+  cells: () => [
+    h("td", null, folderLink(app, prefix, formatKey(prefix))),
+    h("td", { class: "muted", colspan: isNarrowScreen(app) ? 1 : 3 }, pluralise(keys, "key")),
+  ],
+});
+
+/** @param {App} app */
+function renderPageButtons(app) {
+  const { request, next } = app.shared;
+  const turnTo = (/** @type {string} */ start) => () => {
+    turnToPage(app, start);
+    focusSharedKeys();
+  };
+  const buttons = [request?.start && button("First page", turnTo("")), next && button("Next page", turnTo(next))].filter(Boolean);
+  return buttons.length > 0 && h("p", { key: "pages", class: "actions" }, buttons);
 }
 
 /**

@@ -19,6 +19,9 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
     waiting_for: /** @type {string[]} */ ([]),
     keepers: nodeNames.slice(0, 3),
     writable: true,
+    get keys() {
+      return keys.size;
+    },
   };
   const behaviour = { confirms: true, token: "", hint: "", unusableMap: "" };
   /** @type {Set<string>} */
@@ -48,7 +51,7 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
     if (!key)
       return reply(200, {
         index: status.index,
-        keys: [...keys.values()],
+        ...list([...keys.values()], url.searchParams),
         never_written: !seenNames.size || undefined,
         unusable_map: behaviour.unusableMap || undefined,
       });
@@ -64,4 +67,20 @@ export function createMockSharedKeys(initialKeys, nodeNames) {
     return reply(warning ? 202 : 200, { key, stamp: Date.now(), confirmed: behaviour.confirms, warning, hint });
   }
   return { keys, status, behaviour, set, lose, handleRequest };
+}
+
+/**
+ * Lists a folder, or the results of a search, on one page.
+ * @type {(keys: SharedKey[], params: URLSearchParams) => object}
+ */
+function list(keys, params) {
+  const { prefix = "", search } = Object.fromEntries(params);
+  if (search) return { keys: keys.filter(({ key, value }) => `${key} ${value}`.includes(search)) };
+  const within = keys.filter(({ key }) => key.startsWith(prefix));
+  const folderOf = (/** @type {SharedKey} */ { key }) => key.slice(0, key.indexOf("/", prefix.length) + 1);
+  const folders = [...new Set(within.map(folderOf))].filter(Boolean);
+  return {
+    keys: within.filter((key) => !folderOf(key)),
+    folders: folders.map((folder) => ({ prefix: folder, keys: within.filter((key) => folderOf(key) === folder).length })),
+  };
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use tidings_core::SharedBatch;
+
 use super::writing::WriteRequest;
 use super::{SharedKeys, SharedWrite};
 use crate::error::Error;
@@ -29,13 +31,31 @@ impl PackedKeys {
         self.keys.is_empty()
     }
 
-    pub(super) fn writes(&self) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
+    /// Returns the keys in the order in which they were appended.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8], u64)> {
         let keys = self.keys.iter().cloned();
-        keys.map(|(name, value, flags)| (&self.names[name], Some(&self.values[value]), flags))
+        keys.map(|(name, value, flags)| (&self.names[name], &self.values[value], flags))
+    }
+
+    pub(super) fn writes(&self) -> impl Iterator<Item = (&str, Option<&[u8]>, u64)> {
+        self.iter().map(|(name, value, flags)| (name, Some(value), flags))
     }
 }
 
-/// Like [`import`](SharedKeys::import).
-pub async fn import_packed(shared: &SharedKeys, keys: PackedKeys) -> Result<Vec<SharedWrite>, Error> {
-    shared.apply(WriteRequest::ImportPacked(keys)).await
+/// Like [`import`](SharedKeys::import), but also deletes all other keys under `pruned_prefix`.
+pub async fn import_packed(
+    shared: &SharedKeys,
+    keys: PackedKeys,
+    pruned_prefix: Option<String>,
+) -> Result<Vec<SharedWrite>, Error> {
+    shared.apply(WriteRequest::ImportPacked { keys, pruned_prefix }).await
+}
+
+/// Returns what [`import_packed`] would write, or fails as it would.
+pub async fn preview_import(
+    shared: &SharedKeys,
+    keys: PackedKeys,
+    pruned_prefix: Option<String>,
+) -> Result<SharedBatch, Error> {
+    shared.preview(WriteRequest::ImportPacked { keys, pruned_prefix }).await
 }

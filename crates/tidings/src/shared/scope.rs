@@ -17,16 +17,18 @@ impl SharedScope {
         text
     }
 
-    pub(super) fn read(&self, store: &SharedStore) -> SharedListing {
-        let exists = |record: &&SharedRecord| !record.is_deleted();
-        let records = match self {
-            Self::Key(name) => store.record(name).into_iter().filter(exists).cloned().collect(),
-            Self::Prefix(prefix) => store.records(prefix).filter(exists).cloned().collect(),
-        };
-        SharedListing { records, index: self.index(store), is_never_written: store.is_empty() }
+    /// Returns whether no key of this scope exists in `store`.
+    #[must_use]
+    pub fn is_empty(&self, store: &SharedStore) -> bool {
+        match self {
+            Self::Key(name) => store.record(name).is_none_or(SharedRecord::is_deleted),
+            Self::Prefix(prefix) => store.key_count(prefix) == 0,
+        }
     }
 
-    pub(super) fn index(&self, store: &SharedStore) -> u64 {
+    /// Returns the [index](SharedListing::index) of this scope in `store`.
+    #[must_use]
+    pub fn index(&self, store: &SharedStore) -> u64 {
         match self {
             Self::Key(name) => store.key_index(name),
             Self::Prefix(prefix) => store.prefix_index(prefix),
@@ -46,4 +48,11 @@ pub struct SharedListing {
     /// Whether the node has never seen any shared key, under any prefix. The cluster is then either new or has lost
     /// its keys, so do not replace a configuration or a backup with this listing.
     pub is_never_written: bool,
+}
+
+impl SharedListing {
+    pub(super) fn of(store: &SharedStore, prefix: &str) -> Self {
+        let records = store.records(prefix).filter(|record| !record.is_deleted()).cloned().collect();
+        Self { records, index: store.prefix_index(prefix), is_never_written: store.is_empty() }
+    }
 }

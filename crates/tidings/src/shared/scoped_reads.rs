@@ -1,22 +1,19 @@
-//! Reads of a [`SharedScope`], with which the agent answers its clients' blocking queries.
+//! Snapshots of the store and waits for a [`SharedScope`], with which the agent answers its clients.
+
+use tidings_core::{SharedHistory, SharedStore};
 
 use super::SharedKeys;
-use super::scope::{SharedListing, SharedScope};
+use super::scope::SharedScope;
 use crate::error::Error;
 
-/// Like [`list`](SharedKeys::list).
-pub async fn list_scope(keys: &SharedKeys, scope: SharedScope) -> Result<SharedListing, Error> {
-    Ok(scope.read(&keys.ready_store().await?))
+/// Returns the store, or fails like [`list`](SharedKeys::list).
+pub async fn ready_store(keys: &SharedKeys) -> Result<SharedStore, Error> {
+    keys.ready_store().await
 }
 
-/// Returns whatever the node has in `scope`, even if it is not ready.
-pub fn peek(keys: &SharedKeys, scope: &SharedScope) -> Result<SharedListing, Error> {
-    Ok(scope.read(&keys.snapshot()?.store))
-}
-
-/// Returns the index that [`peek`] would return, without copying any key.
-pub fn peek_index(keys: &SharedKeys, scope: &SharedScope) -> Result<u64, Error> {
-    Ok(scope.index(&keys.snapshot()?.store))
+/// Returns whatever the node has, even if it is not ready.
+pub fn peek(keys: &SharedKeys) -> Result<SharedStore, Error> {
+    Ok(keys.snapshot()?.store)
 }
 
 /// Like [`changed`](SharedKeys::changed).
@@ -24,7 +21,7 @@ pub async fn scope_changed(keys: &SharedKeys, scope: SharedScope, index: u64) ->
     keys.wait_in(&scope, |store| scope.index(store) != index).await
 }
 
-/// Returns whether this run of the node can have issued `index`.
-pub fn is_own_index(keys: &SharedKeys, index: u64) -> Result<bool, Error> {
-    Ok(keys.snapshot()?.store.has_issued(index))
+/// Returns the latest changes that the node has seen.
+pub async fn history(keys: &SharedKeys) -> Result<SharedHistory, Error> {
+    keys.node.inspect_state(|view| view.core.shared_history()).await
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tidings_core::{SharedBatch, SharedError, SharedRecord, SharedWriteId, SharedWriter, Time, Value};
+use tidings_core::{
+    SharedBatch, SharedEffect, SharedError, SharedRecord, SharedWriteId, SharedWriter, Time, Value,
+};
 use tokio::sync::oneshot;
 
 use super::packed_keys::PackedKeys;
@@ -13,7 +15,7 @@ use crate::error::Error;
 #[derive(Debug)]
 pub(super) enum WriteRequest {
     Set { keys: Vec<(String, Value, u64)>, is_import: bool },
-    ImportPacked(PackedKeys),
+    ImportPacked { keys: PackedKeys, pruned_prefix: Option<String> },
     Delete(String),
     DeletePrefix(String),
 }
@@ -29,7 +31,7 @@ impl WriteRequest {
                 keys.iter().try_for_each(|(name, value, _)| SharedRecord::validate(name, value))
             }
             Self::Delete(name) => SharedRecord::validate(name, b""),
-            Self::ImportPacked(_) | Self::DeletePrefix(_) => Ok(()),
+            Self::ImportPacked { .. } | Self::DeletePrefix(_) => Ok(()),
         }
     }
 
@@ -38,12 +40,12 @@ impl WriteRequest {
         match self {
             Self::Set { keys, .. } => keys.len() <= 1,
             Self::Delete(_) => true,
-            Self::ImportPacked(_) | Self::DeletePrefix(_) => false,
+            Self::ImportPacked { .. } | Self::DeletePrefix(_) => false,
         }
     }
 
     fn writer(&self, driver: &Driver, now: Time) -> Result<SharedWriter, SharedError> {
-        if matches!(self, Self::Set { is_import: true, .. } | Self::ImportPacked(_)) {
+        if matches!(self, Self::Set { is_import: true, .. } | Self::ImportPacked { .. }) {
             driver.core.shared_importer(now)
         } else {
             driver.core.shared_writer(now)
@@ -55,7 +57,10 @@ impl WriteRequest {
             Self::Set { keys, .. } => writer.write(
                 keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags)),
             ),
-            Self::ImportPacked(keys) => writer.write(keys.writes()),
+            Self::ImportPacked { keys, pruned_prefix: None } => writer.write(keys.writes()),
+            Self::ImportPacked { keys, pruned_prefix: Some(prefix) } => {
+                writer.replace_prefix(prefix, keys.writes())
+            }
             Self::Delete(name) => writer.write([(name.as_str(), None, 0)]),
             Self::DeletePrefix(prefix) => Ok(writer.delete_prefix(prefix)),
         }
@@ -77,7 +82,16 @@ impl SharedKeys {
         {
             return Err(SharedError::Disk.into());
         }
-        Ok(self.new_writes(batch.records().cloned(), id))
+        Ok(self.new_writes(batch.effects(), id))
+    }
+
+    /// Returns the batch that `request` would write, or fails as it would.
+    pub(super) async fn preview(&self, request: WriteRequest) -> Result<SharedBatch, Error> {
+        let request = Arc::new(request);
+        let batch = self.once_ready(|| self.build_in_background(Arc::clone(&request))).await?;
+        let checked = batch.clone();
+        self.node.inspect_state(move |view| view.core.check_shared_batch(&checked)).await??;
+        Ok(batch)
     }
 
     async fn submit(&self, request: Arc<WriteRequest>) -> Result<Result<Submitted, SharedError>, Error> {
@@ -88,11 +102,23 @@ impl SharedKeys {
             };
             return self.node.run_in_driver(write).await;
         }
-        let begin = move |driver: &mut Driver, now| (request.writer(driver, now), request);
-        let (writer, request) = self.node.run_in_driver(begin).await?;
-        let batch = self.run_blocking(move || request.build(&writer?)).await?;
+        let batch = self.build_in_background(request).await?;
         self.node.run_in_driver(move |driver, now| submit(driver, now, batch?)).await
     }
+
+    async fn build_in_background(
+        &self,
+        request: Arc<WriteRequest>,
+    ) -> Result<Result<SharedBatch, SharedError>, Error> {
+        let begin = move |driver: &mut Driver, now| (request.writer(driver, now), request);
+        let (writer, request) = self.node.run_in_driver(begin).await?;
+        self.run_blocking(move || request.build(&writer?)).await
+    }
+}
+
+/// Returns the records of `writes`, each with what it did to its key.
+pub fn effects(writes: &[SharedWrite]) -> impl Iterator<Item = (&SharedRecord, SharedEffect)> {
+    writes.iter().filter_map(|write| Some((write.record()?, write.effect)))
 }
 
 fn submit(driver: &mut Driver, now: Time, batch: SharedBatch) -> Result<Submitted, SharedError> {

@@ -8,6 +8,7 @@ use std::{fs, thread};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::migration::RealConsul;
 use super::real_consul_command::{consul_command, run_consul};
 use super::{consul_get, consul_request, repeat_blocking_query_until};
 use crate::harness::process::Process;
@@ -252,6 +253,67 @@ fn real_consul_client_traefik_never_serves_a_half_deleted_route() {
             wait_for_status(404);
         });
     }
+}
+
+#[test]
+#[ignore = "needs traefik"]
+fn real_consul_client_traefik_follows_1000_previews_and_never_serves_half_of_one() {
+    const PREVIEWS_PER_PUSH: usize = 10;
+    const LIVE_PREVIEWS: usize = 30;
+    let dir = TempDir::new().unwrap();
+    let agents = start_keepers(&dir);
+    agents[0].run_cli_ok(&["shared", "set", "traefik/http/middlewares/login/basicauth/users/0", "user:hash"]);
+    let (_traefik, web) = start_traefik(&agents[0].consul_address.unwrap().to_string());
+    let keys_of = |preview: usize| {
+        let rule = format!("Path(`/{preview}`)");
+        [("middlewares/0", "login"), ("rule", &rule), ("service", "noop@internal")]
+            .map(|(name, value)| json!({"key": format!("traefik/http/routers/pr-{preview}/{name}"), "value": value}))
+    };
+    let writers = agents[1..].iter().cycle();
+    for (end, writer) in (PREVIEWS_PER_PUSH..=1_000).step_by(PREVIEWS_PER_PUSH).zip(writers) {
+        let live = end.saturating_sub(LIVE_PREVIEWS)..end;
+        let file = json!({"keys": Value::from_iter(live.clone().flat_map(keys_of))}).to_string();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                assert_eq!(import(writer, &file, &["--prune", "traefik/http/routers/"]).exit_code, Some(0));
+            });
+            wait_until("Traefik has the push", || {
+                let mut is_current = true;
+                for preview in live.start.saturating_sub(PREVIEWS_PER_PUSH)..end {
+                    // A route without its middleware would answer 418.
+                    let status =
+                        http_request(web, &format!("GET /{preview} HTTP/1.1"), &["Host: a"], b"").status;
+                    assert!(matches!(status, 401 | 404), "preview {preview} answers {status}");
+                    is_current &= (status == 401) == live.contains(&preview);
+                }
+                is_current
+            });
+        });
+    }
+    assert_eq!(agents[0].get_json("/v1/status")["shared"]["keys"], 3 * LIVE_PREVIEWS + 1);
+}
+
+#[test]
+#[ignore = "needs the consul command"]
+fn real_consul_export_of_100000_keys_is_imported_whole() {
+    let consul = RealConsul::with_files(&[]);
+    let operation = |index: u64| {
+        let value = format!("{index:08}{}", "/+Aa".repeat(164));
+        json!({"KV": {"Verb": "set", "Key": format!("app/<{index}>/ü"), "Value": value, "Flags": u64::MAX - index}})
+    };
+    // Consul takes 64 operations in a transaction.
+    for first in (0..100_000).step_by(50) {
+        let body = Value::from_iter((first..first + 50).map(operation)).to_string();
+        let response = http_request(consul.address, "PUT /v1/txn HTTP/1.1", &["Host: a"], body.as_bytes());
+        assert_eq!(response.status, 200, "{}", response.body);
+    }
+    let output =
+        Command::new("consul").args(["kv", "export", &format!("-http-addr={}", consul.address)]).output();
+    let backup = String::from_utf8(output.unwrap().stdout).unwrap();
+    let agent = Agent::start("a", &KV_FLAGS);
+    let summary = import(&agent, &backup, &["--wait", "5m"]).stdout;
+    assert_eq!(summary, "imported 100000 keys: 100000 added, 0 changed, 0 deleted\n");
+    assert!(run_consul(&agent, &["kv", "export"]) == backup);
 }
 
 /// Starts Traefik, which keeps each configuration for long enough that a polling client sees it.

@@ -1,7 +1,9 @@
 //! `tidings shared` and `/v1/shared`.
 
+mod deployments;
 mod hints;
 pub(crate) mod import;
+mod listing;
 mod lost_store;
 
 use serde_json::json;

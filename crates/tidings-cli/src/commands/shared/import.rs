@@ -1,36 +1,68 @@
 //! Implements `tidings shared import`, which sends all keys in one request.
 
-use std::path::Path;
+use std::fmt::Write as _;
+use std::path::PathBuf;
 
-use serde_json::json;
-use tidings_api::bodies::shared_keys::SharedImportResultBody;
-use tidings_api::error::{CliError, ExitKind};
-use tidings_api::text_format::format_count;
+use clap::Args;
+use tidings::internal::shared::PackedKeys;
+use tidings_api::bodies::shared_keys::{
+    ImportedKeyBody, SharedEffectCountsBody, SharedImportBody, SharedImportResultBody,
+};
+use tidings_api::error::CliError;
+use tidings_api::text_format::{escape_for_terminal, format_count};
 
 use super::{SharedWriteArgs, finish_write, import_file};
+use crate::client::percent_encode;
 use crate::output;
 
-pub(super) fn run(path: &Path, args: &SharedWriteArgs) -> Result<(), CliError> {
-    let invalid_input = |reason| {
-        let fix = "pass the output of `tidings shared export` or `consul kv export`, or JSON such as \
-                   {\"keys\": [{\"key\": \"color\", \"value\": \"green\"}]}; to store a settings file as one key, run \
-                   `tidings shared set app.env - <app.env`";
-        CliError::new(ExitKind::Failed, format!("cannot import {}: {reason}", path.display()), fix)
-    };
-    let import = import_file::read(path).map_err(invalid_input)?;
-    import.keys.iter().try_for_each(|key| key.decode_value().map(drop)).map_err(invalid_input)?;
-    let body = serde_json::to_vec(&import).map_err(|error| invalid_input(error.to_string()))?;
-    let client = args.client()?;
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// The output of `tidings shared export` or `consul kv export`, `-` for stdin, or a `shared-` directory from a
+    /// data directory
+    file: PathBuf,
+    /// Also delete the keys under this prefix that the file lacks. End it with a slash to name a folder
+    #[arg(long, value_name = "PREFIX")]
+    prune: Option<String>,
+    /// Write nothing, and print the keys that would be added, changed and deleted
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    write_args: SharedWriteArgs,
+}
+
+pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) -> Result<(), CliError> {
+    let body = encode(import_file::read(file, prune.as_deref())?);
+    let client = write_args.client()?;
     // An agent closes the connection on a large body that it does not want, which would hide the reason. An
     // empty import gets that reason.
     client.post_bytes("/v1/shared", br#"{"keys": []}"#)?;
-    let url_path = format!("/v1/shared?wait={}ms", args.wait.as_millis());
-    let response = client.post_bytes(&url_path, &body)?;
-    let result: SharedImportResultBody = output::parse_response(&response)?;
-    if args.client_args.output_args.output.is_human_readable() {
-        output::print_line(&format!("imported {}", format_count(result.imported, "key")))?;
-    } else {
-        output::print_line(&json!(result).to_string())?;
+    let mut path = format!("/v1/shared?wait={}ms", write_args.wait.as_millis());
+    path.extend(prune.as_ref().map(|prefix| format!("&prune={}", percent_encode(prefix))));
+    path.extend(dry_run.then_some("&dry_run=true"));
+    let response = client.post_bytes(&path, &body)?;
+    output::print_object(write_args.client_args.output_args.output, &response, |result| {
+        Ok(describe(&result))
+    })?;
+    let SharedImportResultBody { warning, hint, .. } = output::parse_response(&response)?;
+    finish_write(warning, hint.as_deref())
+}
+
+fn encode(keys: PackedKeys) -> Vec<u8> {
+    let keys = keys.iter().map(|(name, value, flags)| ImportedKeyBody::new(name, value, flags));
+    let import: SharedImportBody = SharedImportBody { keys: keys.collect(), ..SharedImportBody::default() };
+    serde_json::to_vec(&import).expect("strings and numbers can be serialized")
+}
+
+fn describe(result: &SharedImportResultBody) -> String {
+    let mut text = String::new();
+    for change in result.changes.iter().flatten() {
+        let _ =
+            writeln!(text, "{:<6} {}", escape_for_terminal(&change.action), escape_for_terminal(&change.key));
     }
-    finish_write(result.warning, result.hint.as_deref())
+    let verb = if result.changes.is_some() { "would import" } else { "imported" };
+    let _ = write!(text, "{verb} {}", format_count(result.imported, "key"));
+    if let Some(SharedEffectCountsBody { added, changed, deleted }) = result.counts {
+        let _ = write!(text, ": {added} added, {changed} changed, {deleted} deleted");
+    }
+    text
 }

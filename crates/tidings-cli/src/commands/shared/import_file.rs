@@ -1,53 +1,54 @@
 //! Reads the input of `tidings shared import`: an export of Tidings or Consul, or a saved map.
 
 use std::fs::File;
+use std::io;
 use std::path::Path;
 
-use serde::Deserialize;
-use tidings::internal::shared::read_saved_records;
-use tidings::shared::SharedRecord;
-use tidings_api::bodies::ValueBody;
-use tidings_api::bodies::shared_keys::{ImportedKeyBody, MAX_IMPORT_BYTES, SharedImportBody, SharedKeyBody};
-use tidings_api::user_input::{decode_text_file, read_within};
+use tidings::internal::decode_text;
+use tidings::internal::shared::{PackedKeys, read_saved_records};
+use tidings_api::error::{CliError, ExitKind};
+use tidings_api::shared_import::{self, ImportError};
+use tidings_api::user_input::read_within;
 
-/// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list
-/// could pass for base64.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ConsulEntry {
-    key: String,
-    flags: u64,
-    value: String,
-}
+/// The size of a full store's export if JSON has to escape every byte.
+const MAX_FILE_BYTES: usize = 512 << 20;
 
-pub(super) fn read(path: &Path) -> Result<SharedImportBody, String> {
-    if path.is_dir() {
-        return read_directory(path);
-    }
-    let bytes = if path == Path::new("-") {
-        read_within(std::io::stdin(), MAX_IMPORT_BYTES)
+pub(super) fn read(path: &Path, pruned_prefix: Option<&str>) -> Result<PackedKeys, CliError> {
+    let refuse = |reason: String, fix| {
+        CliError::new(ExitKind::Failed, format!("cannot import {}: {reason}", path.display()), fix)
+    };
+    let unreadable = |error: io::Error| {
+        let fix =
+            "pass the output of `tidings shared export` or `consul kv export`, or a `shared-` directory";
+        refuse(error.to_string(), fix)
+    };
+    let invalid = |error: ImportError| refuse(error.to_string(), error.fix());
+    let keys = if path.is_dir() {
+        read_directory(path).map_err(unreadable)?
     } else {
-        File::open(path).and_then(|file| read_within(file, MAX_IMPORT_BYTES))
+        let bytes = read_bytes(path).map_err(unreadable)?;
+        let text =
+            decode_text(&bytes).map_err(|error| refuse(error.to_string(), "save the file as UTF-8"))?;
+        shared_import::parse(&text).map_err(invalid)?
     };
-    let text = decode_text_file(bytes.map_err(|error| error.to_string())?)?;
-    let describe = |error| format!("it is not an export ({error})");
-    if !text.trim_start().starts_with('[') {
-        return serde_json::from_str(&text).map_err(describe);
+    if let Some(prefix) = pruned_prefix {
+        shared_import::check_pruning(&keys, prefix).map_err(invalid)?;
     }
-    let entries: Vec<ConsulEntry> = serde_json::from_str(&text).map_err(describe)?;
-    let convert = |ConsulEntry { key, flags, value }| {
-        let value = ValueBody::Base64(value);
-        value.to_bytes().map_err(|_| format!("{key:?} needs base64 in `value`, as in Consul's exports"))?;
-        Ok(ImportedKeyBody { key, value: Some(value), flags })
-    };
-    Ok(SharedImportBody { keys: entries.into_iter().map(convert).collect::<Result<_, String>>()? })
+    Ok(keys)
 }
 
-fn read_directory(dir: &Path) -> Result<SharedImportBody, String> {
-    let records = read_saved_records(dir).map_err(|error| error.to_string())?;
-    let convert = |record: &SharedRecord| {
-        let SharedKeyBody { key, value, .. } = record.into();
-        ImportedKeyBody { key, value: Some(value), flags: record.flags() }
-    };
-    Ok(SharedImportBody { keys: records.iter().filter(|record| !record.is_deleted()).map(convert).collect() })
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    if path == Path::new("-") {
+        read_within(io::stdin(), MAX_FILE_BYTES)
+    } else {
+        read_within(File::open(path)?, MAX_FILE_BYTES)
+    }
+}
+
+fn read_directory(dir: &Path) -> io::Result<PackedKeys> {
+    let mut keys = PackedKeys::default();
+    for record in read_saved_records(dir)?.iter().filter(|record| !record.is_deleted()) {
+        keys.push(record.name(), record.value(), record.flags());
+    }
+    Ok(keys)
 }

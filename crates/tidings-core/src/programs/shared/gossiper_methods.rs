@@ -3,7 +3,7 @@
 use super::merges::Origin;
 use super::readiness::Doubt;
 use super::survey::Survey;
-use super::{Participant, SharedSave, SharedState, SharedStatus, SharedUpdate};
+use super::{Participant, SharedHistory, SharedSave, SharedState, SharedStatus, SharedUpdate};
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::ProgramContext;
 use crate::protocol::lifecycle::join_progress::JoinStage;
@@ -116,6 +116,12 @@ impl Gossiper {
     #[must_use]
     pub fn shared_store(&self) -> Option<&SharedStore> {
         self.shared_state().map(|participant| &participant.store)
+    }
+
+    /// Returns the latest changes that this node has seen. It misses a write that was overwritten before it arrived.
+    #[must_use]
+    pub fn shared_history(&self) -> SharedHistory {
+        self.shared_state().map(|participant| participant.merges.history.snapshot()).unwrap_or_default()
     }
 
     /// Returns the state of the shared keys, or `None` if this node does not take part.

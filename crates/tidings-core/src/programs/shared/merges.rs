@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::confirmations::Write;
+use super::history::History;
 use super::saves::Saves;
 use super::status::SharedUpdate;
 use crate::types::node_name::NodeId;
@@ -28,6 +29,7 @@ pub(super) struct Merges {
     /// The records that have entered the store since the driver last asked.
     updates: Vec<SharedUpdate>,
     has_unlisted_updates: bool,
+    pub history: History,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,7 @@ pub(super) struct Merge {
     /// The number of entries of the first part that are done.
     position: usize,
     len: usize,
+    started_at: Option<WallClock>,
     pub origin: Origin,
     pub has_changed_store: bool,
     pub has_refused_entry: bool,
@@ -74,8 +77,15 @@ impl Merges {
 
     fn push_parts(&mut self, parts: VecDeque<Arc<Vec<SharedEntry>>>, origin: Origin) {
         let len = parts.iter().map(|part| part.len()).sum();
-        let merge =
-            Merge { parts, position: 0, len, origin, has_changed_store: false, has_refused_entry: false };
+        let merge = Merge {
+            parts,
+            position: 0,
+            len,
+            started_at: None,
+            origin,
+            has_changed_store: false,
+            has_refused_entry: false,
+        };
         self.queue.push_back(merge);
     }
 
@@ -134,7 +144,16 @@ impl Merges {
             merge.has_refused_entry = true;
             return;
         }
+        // A compact tombstone has no name, but the key that it deletes has.
+        let named = if entry.record().is_some() { Some(entry.clone()) } else { draft.entry(entry.hash()) };
+        let key_count = draft.usage().keys;
         let outcome = draft.merge(entry, (!is_own).then_some(MERGE_LIMIT));
+        if outcome == MergeOutcome::Changed
+            && (entry.live_record().is_some() || draft.usage().keys < key_count)
+            && let Some(record) = named.as_ref().and_then(SharedEntry::record)
+        {
+            self.history.record(record.name(), entry, *merge.started_at.get_or_insert(now));
+        }
         if outcome == MergeOutcome::NoRoom {
             self.has_overflowed = true;
             merge.has_refused_entry = true;

@@ -5,7 +5,7 @@ use crate::gossiper::Gossiper;
 use crate::types::shared::batch::{SharedBatch, SharedWriter};
 use crate::types::shared::error::SharedError;
 use crate::types::shared::record::SharedRecord;
-use crate::types::shared::store::StoreUsage;
+use crate::types::shared::store::{SharedStore, StoreUsage};
 use crate::types::time::Time;
 
 /// The gossip intervals after which a change has reached every peer that a handover could reach.
@@ -41,7 +41,7 @@ impl Gossiper {
 
     /// Returns a writer that restores keys from a backup. Unlike [`shared_writer`](Self::shared_writer), this also
     /// works if the node waits only because a seed is silent, or because the only saved store is damaged. Its batch
-    /// ends that wait.
+    /// ends that wait. Keys that the batch does not change keep their writer and time.
     ///
     /// # Errors
     /// Fails if this node is not ready for another reason.
@@ -73,7 +73,7 @@ impl Gossiper {
     /// # Errors
     /// Fails with any [`SharedError`], and then changes nothing.
     pub fn submit_shared(&mut self, now: Time, batch: &SharedBatch) -> Result<SharedWriteId, SharedError> {
-        self.check_capacity(self.writable_participant(batch.is_import)?, batch)?;
+        self.check_shared_batch(batch)?;
         self.run_program::<SharedState, _>(now, |kernel| {
             kernel.check_writable().map_err(|_| SharedError::Leaving)?;
             let state = kernel.context().state;
@@ -82,15 +82,17 @@ impl Gossiper {
         })
     }
 
-    fn check_capacity(&self, participant: &Participant, batch: &SharedBatch) -> Result<(), SharedError> {
+    /// Checks that this node is ready for `batch`, and has room for it.
+    ///
+    /// # Errors
+    /// Fails as [`submit_shared`](Self::submit_shared) would for those reasons.
+    pub fn check_shared_batch(&self, batch: &SharedBatch) -> Result<(), SharedError> {
         const LIMIT: StoreUsage = StoreUsage::LIMIT;
+        let participant = self.writable_participant(batch.is_import)?;
         let pending = participant.pending_writes().map(|write| write.batch.growth);
         let usage = pending.fold(participant.store.usage(), StoreUsage::plus);
         if !usage.has_room_for(StoreUsage { names: 0, ..batch.growth }, LIMIT) {
-            Err(SharedError::Full {
-                max_keys: LIMIT.keys.cast_unsigned(),
-                max_bytes: LIMIT.bytes.cast_unsigned(),
-            })
+            Err(SharedError::Full { max_keys: SharedStore::MAX_KEYS, max_bytes: SharedStore::MAX_BYTES })
         } else if !usage.has_room_for(batch.growth, LIMIT) {
             Err(SharedError::NoNewNames { max_names: LIMIT.names.cast_unsigned() })
         } else if !participant.previous_release.allows(usage, batch, self.config()) {

@@ -1,6 +1,6 @@
 //! Turns a request into records. That takes time for a large request, so it needs no access to the node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::entry::SharedEntry;
@@ -15,6 +15,8 @@ use crate::types::time::WallClock;
 pub struct SharedBatch {
     /// Records with distinct names, sorted by name.
     pub(crate) entries: Arc<Vec<SharedEntry>>,
+    /// The effect of each entry.
+    effects: Arc<[SharedEffect]>,
     pub(crate) growth: StoreUsage,
     pub(crate) encoded_len: usize,
     pub(crate) max_value_len: usize,
@@ -22,10 +24,31 @@ pub struct SharedBatch {
     pub(crate) is_import: bool,
 }
 
+/// What a write does to its key, as far as the writer knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedEffect {
+    /// The key is created.
+    Added,
+    /// The key gets another value or other flags.
+    Changed,
+    /// The key is deleted.
+    Deleted,
+    /// The key only gets a new stamp.
+    Unchanged,
+}
+
+/// The values and flags to write, by name. A value of `None` deletes its key.
+type Writes<'a> = BTreeMap<&'a str, (Option<&'a [u8]>, u64)>;
+
 impl SharedBatch {
     /// Returns the records, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &SharedRecord> {
         self.entries.iter().filter_map(SharedEntry::record)
+    }
+
+    /// Returns the records with their effects, sorted by name.
+    pub fn effects(&self) -> impl Iterator<Item = (&SharedRecord, SharedEffect)> {
+        self.records().zip(self.effects.iter().copied())
     }
 
     /// Returns the number of records.
@@ -67,45 +90,112 @@ impl SharedWriter {
         &self,
         writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
     ) -> Result<SharedBatch, SharedError> {
-        let mut by_name = BTreeMap::new();
-        for (name, value, flags) in writes {
-            SharedRecord::validate(name, value.unwrap_or_default())?;
-            by_name.insert(name, (value, flags));
-        }
-        Ok(self.build(by_name))
+        Ok(self.build(validate(writes)?))
     }
 
     /// Builds a batch that deletes the keys under `prefix`, including those that are still being saved.
     #[must_use]
     pub fn delete_prefix(&self, prefix: &str) -> SharedBatch {
-        let pending = self.pending.iter().flat_map(SharedBatch::records);
-        let pending = pending.filter(|record| record.name().starts_with(prefix));
-        let existing = self.store.records(prefix).filter(|record| !record.is_deleted());
-        let names: BTreeSet<_> = existing.chain(pending).map(SharedRecord::name).collect();
-        self.build(names.into_iter().map(|name| (name, (None, 0))))
+        self.build(self.deletions(prefix).collect())
     }
 
-    fn build<'a>(&self, sorted: impl IntoIterator<Item = (&'a str, (Option<&'a [u8]>, u64))>) -> SharedBatch {
+    /// Builds a batch like [`write`](Self::write), which also deletes all other keys under `prefix`.
+    ///
+    /// # Errors
+    /// Fails if a name or a value is [invalid](SharedRecord::validate).
+    pub fn replace_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+        writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
+    ) -> Result<SharedBatch, SharedError> {
+        let mut writes = validate(writes)?;
+        for (name, deletion) in self.deletions(prefix) {
+            writes.entry(name).or_insert(deletion);
+        }
+        Ok(self.build(writes))
+    }
+
+    fn deletions<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, (Option<&'a [u8]>, u64))> {
+        let pending = self.pending.iter().flat_map(SharedBatch::records);
+        let pending = pending.filter(move |record| record.name().starts_with(prefix));
+        let existing = self.store.records(prefix).filter(|record| !record.is_deleted());
+        existing.chain(pending).map(|record| (record.name(), (None, 0)))
+    }
+
+    fn build(&self, writes: Writes<'_>) -> SharedBatch {
         let mut batch = SharedBatch { is_import: self.is_import, ..SharedBatch::default() };
         let mut entries = Vec::new();
-        for (name, (value, flags)) in sorted {
+        let mut effects = Vec::new();
+        for (name, (value, flags)) in writes {
             let previous = self.newest(name);
-            if previous.is_some() || value.is_some() {
-                let previous_stamp = previous.as_ref().map(SharedEntry::stamp);
-                let entry =
-                    SharedRecord::new(name, value, flags, &self.name, previous_stamp, self.now).into();
-                batch.growth = batch.growth.plus(StoreUsage::growth(previous.as_ref(), &entry));
-                batch.encoded_len += entry.encoded_len();
-                batch.max_value_len = batch.max_value_len.max(value.map_or(0, <[u8]>::len));
-                entries.push(entry);
+            if previous.is_none() && value.is_none() {
+                continue;
             }
+            let existing = previous.as_ref().and_then(SharedEntry::live_record);
+            let effect = match (existing, value) {
+                (None, None) => SharedEffect::Unchanged,
+                (None, Some(_)) => SharedEffect::Added,
+                (Some(_), None) => SharedEffect::Deleted,
+                (Some(old), Some(value)) if (old.value(), old.flags()) == (value, flags) => {
+                    SharedEffect::Unchanged
+                }
+                (Some(_), Some(_)) => SharedEffect::Changed,
+            };
+            let record = match existing.filter(|_| self.is_import && effect == SharedEffect::Unchanged) {
+                Some(record) => record.restamped(self.now),
+                None => {
+                    let previous_stamp = previous.as_ref().map(SharedEntry::stamp);
+                    SharedRecord::new(name, value, flags, &self.name, previous_stamp, self.now)
+                }
+            };
+            let entry = SharedEntry::from(record);
+            batch.growth = batch.growth.plus(StoreUsage::growth(previous.as_ref(), &entry));
+            batch.encoded_len += entry.encoded_len();
+            batch.max_value_len = batch.max_value_len.max(value.map_or(0, <[u8]>::len));
+            entries.push(entry);
+            effects.push(effect);
         }
-        SharedBatch { entries: entries.into(), ..batch }
+        SharedBatch { entries: entries.into(), effects: effects.into(), ..batch }
     }
 
     fn newest(&self, name: &str) -> Option<SharedEntry> {
         let pending = self.pending.iter().filter_map(|batch| batch.get(name)).cloned().map(SharedEntry::from);
         let candidates = self.store.entry(NameHash::of(name)).into_iter().chain(pending);
         candidates.reduce(|newest, entry| if entry.beats(&newest) { entry } else { newest })
+    }
+}
+
+fn validate<'a>(
+    writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
+) -> Result<Writes<'a>, SharedError> {
+    let mut by_name = Writes::new();
+    for (name, value, flags) in writes {
+        SharedRecord::validate(name, value.unwrap_or_default())?;
+        by_name.insert(name, (value, flags));
+    }
+    Ok(by_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchanged_import_keeps_its_writer_and_beats_an_older_concurrent_write() {
+        let writer = |name, store: &SharedStore, now, is_import| SharedWriter {
+            store: store.clone(),
+            pending: Vec::new(),
+            name: NodeName::new(name).unwrap(),
+            now: WallClock(now),
+            is_import,
+        };
+        let write = |writer: SharedWriter, value: &[u8]| writer.write([("color", Some(value), 0)]).unwrap();
+        let mut store = SharedStore::default();
+        store.extend(write(writer("ann", &store, 10, false), b"red").entries.to_vec());
+        let concurrent = write(writer("bob", &store, 20, false), b"tan");
+        let import = write(writer("carl", &store, 30, true), b"red");
+        store.extend([&import, &concurrent].map(|batch| batch.entries[0].clone()));
+        let record = store.record("color").unwrap();
+        assert_eq!((record.value(), record.writer(), record.written_at().0), (&b"red"[..], "ann", 10));
     }
 }

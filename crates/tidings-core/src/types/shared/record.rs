@@ -78,7 +78,7 @@ impl SharedRecord {
         previous_stamp: Option<u64>,
         now: WallClock,
     ) -> Self {
-        let stamp = now.0.max(previous_stamp.map_or(0, |stamp| stamp.saturating_add(1)));
+        let stamp = next_stamp(previous_stamp, now);
         let writer = writer.as_str().as_bytes();
         let fields = [
             &stamp.to_be_bytes()[..],
@@ -90,6 +90,12 @@ impl SharedRecord {
             value.unwrap_or_default(),
         ];
         Self::assemble(name, &fields.concat())
+    }
+
+    /// Returns this record with the stamp of a write at `now`, but with the same writer and time (SK3).
+    pub(crate) fn restamped(&self, now: WallClock) -> Self {
+        let stamp = next_stamp(Some(self.stamp()), now).to_be_bytes();
+        Self::assemble(self.name(), &[&stamp, &self.fields()[TOMBSTONE_OFFSET..]].concat())
     }
 
     /// Reverses [`name`](Self::name) and [`fields`](Self::fields). Returns `None` if either is invalid.
@@ -220,6 +226,10 @@ impl fmt::Debug for SharedRecord {
             .field("writer", &self.writer())
             .finish_non_exhaustive()
     }
+}
+
+fn next_stamp(previous: Option<u64>, now: WallClock) -> u64 {
+    now.0.max(previous.map_or(0, |stamp| stamp.saturating_add(1)))
 }
 
 fn read_number(bytes: &[u8]) -> u64 {

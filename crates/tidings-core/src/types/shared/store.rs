@@ -3,14 +3,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Borrow;
-use std::cmp::Ordering;
-use std::fmt;
-use std::ops::Bound;
+use std::{fmt, iter};
 
-use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use rpds::RedBlackTreeSetSync;
 
 use super::entry::{CompactTombstone, SharedEntry};
+use super::name_tree::{NameTree, end_of};
 use super::record::{NameHash, SharedRecord};
 use super::tree::{Bucket, HashTree};
 use crate::types::time::WallClock;
@@ -25,7 +23,7 @@ const UNWRITTEN_INDEX: u64 = 1;
 pub struct SharedStore {
     tree: HashTree,
     /// The records, each with the number of the last change of its key's content.
-    by_name: RedBlackTreeMapSync<ByName, u64>,
+    by_name: NameTree,
     /// The stamps and hashes of the tombstones that have names.
     named_tombstones: RedBlackTreeSetSync<(u64, NameHash)>,
     usage: StoreUsage,
@@ -34,6 +32,20 @@ pub struct SharedStore {
     compact_change: u64,
     /// What readers' indexes add to the number of a change.
     index_base: u64,
+}
+
+/// An item of a [listing](SharedStore::list).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SharedItem<'a> {
+    /// A key that exists.
+    Key(&'a SharedRecord),
+    /// The keys under a prefix that ends with the listing's separator.
+    Folder {
+        /// The prefix.
+        name: &'a str,
+        /// The number of keys under it, at any depth.
+        key_count: usize,
+    },
 }
 
 /// How much of its limits a store uses, or how much a batch adds to that.
@@ -57,8 +69,29 @@ pub(crate) enum MergeOutcome {
     Changed,
 }
 
+impl<'a> SharedItem<'a> {
+    /// Returns the name of the key or the folder.
+    #[must_use]
+    pub fn name(self) -> &'a str {
+        match self {
+            Self::Key(record) => record.name(),
+            Self::Folder { name, .. } => name,
+        }
+    }
+
+    /// Returns the record, unless this is a folder.
+    #[must_use]
+    pub fn record(self) -> Option<&'a SharedRecord> {
+        if let Self::Key(record) = self { Some(record) } else { None }
+    }
+}
+
 impl StoreUsage {
-    pub(crate) const LIMIT: Self = Self { keys: 1 << 17, bytes: 64 << 20, names: 1 << 22 };
+    pub(crate) const LIMIT: Self = Self {
+        keys: SharedStore::MAX_KEYS.cast_signed(),
+        bytes: SharedStore::MAX_BYTES.cast_signed(),
+        names: 1 << 22,
+    };
 
     /// Returns how the usage changes if `entry` replaces `previous`.
     pub(crate) fn growth(previous: Option<&SharedEntry>, entry: &SharedEntry) -> Self {
@@ -91,6 +124,11 @@ impl StoreUsage {
 }
 
 impl SharedStore {
+    /// The number of keys beyond which writes cannot enlarge a store.
+    pub const MAX_KEYS: usize = 1 << 17;
+    /// The same for the length of all names and values.
+    pub const MAX_BYTES: usize = 64 << 20;
+
     /// Returns whether no key was ever written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -100,12 +138,41 @@ impl SharedStore {
     /// Returns the newest record of the key `name`, which may be a recent tombstone.
     #[must_use]
     pub fn record(&self, name: &str) -> Option<&SharedRecord> {
-        self.by_name.get_key_value(name.as_bytes()).map(|(record, _)| &record.0)
+        self.by_name.get(name.as_bytes()).map(|(record, _)| record)
     }
 
     /// Returns the records whose names begin with `prefix`, sorted by name and including recent tombstones.
     pub fn records<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a SharedRecord> {
-        self.with_prefix(prefix).map(|(record, _)| &record.0)
+        let records = self.by_name.iter_from(prefix.as_bytes());
+        records.take_while(|record| record.name_bytes().starts_with(prefix.as_bytes()))
+    }
+
+    /// Returns the keys under `prefix` from the name `start` on, sorted by name. Those that have a `separator` after the
+    /// prefix are rolled up into folders, unless the separator is empty. The cost follows the number of items.
+    pub fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        separator: &'a str,
+        start: &str,
+    ) -> impl Iterator<Item = SharedItem<'a>> + use<'a> {
+        let mut records = self.by_name.iter_from(prefix.max(start).as_bytes());
+        iter::from_fn(move || {
+            let is_under_prefix = |record: &&SharedRecord| record.name_bytes().starts_with(prefix.as_bytes());
+            let record = records.by_ref().take_while(is_under_prefix).find(|record| !record.is_deleted())?;
+            let find_separator = || record.name()[prefix.len()..].find(separator);
+            let Some(position) = (!separator.is_empty()).then(find_separator).flatten() else {
+                return Some(SharedItem::Key(record));
+            };
+            let name = &record.name()[..prefix.len() + position + separator.len()];
+            records = self.by_name.iter_from(&end_of(name));
+            Some(SharedItem::Folder { name, key_count: self.key_count(name) })
+        })
+    }
+
+    /// Returns the number of keys whose names begin with `prefix`.
+    #[must_use]
+    pub fn key_count(&self, prefix: &str) -> usize {
+        self.by_name.summary(prefix).key_count
     }
 
     /// Returns the [stamp](SharedRecord::stamp) of the last write or deletion of the key `name`.
@@ -140,13 +207,13 @@ impl SharedStore {
         if prefix.is_empty() {
             return self.index_of(self.change_count);
         }
-        self.index_of(self.with_prefix(prefix).map(|(_, &change)| change).fold(self.compact_change, u64::max))
+        self.index_of(self.by_name.summary(prefix).last_change.max(self.compact_change))
     }
 
     /// Returns the [index](Self::prefix_index) of the single key `name`.
     #[must_use]
     pub fn key_index(&self, name: &str) -> u64 {
-        let change = self.by_name.get(name.as_bytes()).copied();
+        let change = self.by_name.get(name.as_bytes()).map(|(_, change)| change);
         self.index_of(change.or_else(|| self.stamp(name).map(|_| self.compact_change)).unwrap_or(0))
     }
 
@@ -182,7 +249,7 @@ impl SharedStore {
     }
 
     pub(crate) fn has_compact_tombstones(&self) -> bool {
-        self.by_name.size() < self.usage.names.cast_unsigned()
+        self.named_tombstones.size() < (self.usage.names - self.usage.keys).cast_unsigned()
     }
 
     /// Stores `entry` if it beats the current one of its name (SK2).
@@ -225,25 +292,20 @@ impl SharedStore {
         let change = if is_changed {
             self.change_count
         } else {
-            old.and_then(|old| self.by_name.get(old.name_bytes())).copied().unwrap_or(0)
+            old.and_then(|old| self.by_name.get(old.name_bytes())).map_or(0, |(_, change)| change)
         };
         if let Some(record) = entry.record() {
-            self.by_name.insert_mut(ByName(record.clone()), change);
+            self.by_name.insert(record.clone(), change);
             if record.is_deleted() {
                 self.named_tombstones.insert_mut((record.stamp(), hash));
             }
         } else {
             self.compact_change = self.compact_change.max(change);
             if let Some(old) = old {
-                self.by_name.remove_mut(old.name_bytes());
+                self.by_name.remove(old.name_bytes());
             }
         }
         if is_changed { MergeOutcome::Changed } else { MergeOutcome::Restamped }
-    }
-
-    fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a ByName, &'a u64)> {
-        let records = self.by_name.range::<[u8], _>((Bound::Included(prefix.as_bytes()), Bound::Unbounded));
-        records.take_while(move |(record, _)| record.0.name_bytes().starts_with(prefix.as_bytes()))
     }
 
     fn index_of(&self, change: u64) -> u64 {
@@ -273,33 +335,3 @@ impl fmt::Debug for SharedStore {
         f.debug_struct("SharedStore").field("digest", &self.digest()).field("usage", &self.usage).finish()
     }
 }
-
-/// A record that compares by its name alone.
-#[derive(Clone)]
-struct ByName(SharedRecord);
-
-impl Borrow<[u8]> for ByName {
-    fn borrow(&self) -> &[u8] {
-        self.0.name_bytes()
-    }
-}
-
-impl Ord for ByName {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.name_bytes().cmp(other.0.name_bytes())
-    }
-}
-
-impl PartialOrd for ByName {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for ByName {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for ByName {}

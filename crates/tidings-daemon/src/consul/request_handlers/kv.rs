@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
-use tidings::internal::shared::{SharedScope, peek, peek_index};
+use tidings::internal::shared::{SharedScope, SharedStore, peek};
 use tidings_consul::{KvRequest, ReadRequest};
 use tokio::time::Instant;
 
@@ -13,8 +13,9 @@ use crate::consul::new_cluster::NewClusterCheck;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::server::consul::plain_text_error_response;
 use crate::http::state::shared_access::{
-    Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
+    Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING, is_large_listing,
 };
+use crate::http::state::shared_write_log::ClientAddress;
 
 /// The scope whose index an empty answer has, and whose changes wake a query that got one. Spring waits on its folders
 /// in turn, most of which are empty, and relies on any write ending those waits, as it does in Consul.
@@ -23,6 +24,7 @@ const WHOLE_STORE: SharedScope = SharedScope::Prefix(String::new());
 impl ConsulApi {
     pub(super) async fn handle_kv_request(
         &self,
+        client: ClientAddress,
         method: &Method,
         uri: &Uri,
         request: &KvRequest,
@@ -30,13 +32,13 @@ impl ConsulApi {
     ) -> Response {
         let result = match *method {
             Method::GET => self.read_kv(request, uri).await,
-            Method::PUT => self.write_kv(request, Some(body)).await,
+            Method::PUT => self.write_kv(client, request, Some(body)).await,
             _ if request.is_recursive && kv_path::is_mistyped_root(&request.key, uri) => Err(Problem::new(
                 ProblemKind::BadRequest,
                 "the prefix is missing or only slashes, so nothing was deleted",
                 "check for an empty variable in the path, or use /v1/kv/?recurse to delete every key",
             )),
-            _ => self.write_kv(request, None).await,
+            _ => self.write_kv(client, request, None).await,
         };
         let mut response = result.unwrap_or_else(plain_text_error_response);
         // Consul's clients know only this status for a failure of the store.
@@ -61,7 +63,7 @@ impl ConsulApi {
 
     fn refuse_if_held(&self, request: &KvRequest) -> Result<(), Problem> {
         for key in [request.key.clone()].into_iter().chain(kv_path::clean_key(&request.key)) {
-            if !peek(&self.app_state.node.shared()?, &scope_of(request, key))?.records.is_empty() {
+            if !scope_of(request, key).is_empty(&peek(&self.app_state.node.shared()?)?) {
                 let detail =
                     "a Consul client asked for shared keys that this agent has, but does not serve to it";
                 let fix = "turn on the agent's `consul_kv` setting";
@@ -72,14 +74,14 @@ impl ConsulApi {
         Ok(())
     }
 
-    /// Reads `scope`. Clients take 404 for an empty configuration, so a store that was never written is an error
+    /// Reads the store. Clients take 404 for an empty configuration, so a store that was never written is an error
     /// unless the cluster is known to be new.
-    async fn read_unless_lost(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
+    async fn read_unless_lost(&self) -> Result<SharedRead, Problem> {
         let read = match &self.new_cluster_check {
-            Some(check) => self.read_once_checked(scope, check).await?,
-            None => self.read_kv_scope(scope).await?,
+            Some(check) => self.read_once_checked(check).await?,
+            None => self.app_state.read_shared().await?,
         };
-        if read.listing.is_never_written {
+        if read.store.is_empty() {
             if self.new_cluster_check.is_none() {
                 let detail = "this node knows of no shared key, and has no data directory or one with an unusable \
                               map, so it cannot tell a new cluster from a lost store";
@@ -95,19 +97,15 @@ impl ConsulApi {
         Ok(read)
     }
 
-    /// Reads `scope`, and returns a store that was never written only once `check` has found the cluster new.
-    async fn read_once_checked(
-        &self,
-        scope: &SharedScope,
-        check: &NewClusterCheck,
-    ) -> Result<SharedRead, Problem> {
+    /// Reads the store, and returns one that was never written only once `check` has found the cluster new.
+    async fn read_once_checked(&self, check: &NewClusterCheck) -> Result<SharedRead, Problem> {
         let deadline = check.deadline();
         let mut has_waited = false;
         loop {
             let is_new = check.is_new();
-            let read = self.read_kv_scope(scope).await;
+            let read = self.app_state.read_shared().await;
             match &read {
-                Ok(SharedRead { listing, .. }) if is_new || !listing.is_never_written => return read,
+                Ok(SharedRead { store, .. }) if is_new || !store.is_empty() => return read,
                 Ok(_) if !has_waited => {}
                 Ok(_) => {
                     let detail = "this node knows of no shared key, but has only just met its cluster";
@@ -125,46 +123,33 @@ impl ConsulApi {
         }
     }
 
-    /// Reads `scope`, and gives an empty answer the index of the [`WHOLE_STORE`].
-    async fn read_kv_scope(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
-        // This index is read first, because a later one could cover a key that the answer lacks.
-        let store_index = peek_index(&self.app_state.node.shared()?, &WHOLE_STORE)?;
-        let mut read = self.app_state.read_shared(scope).await?;
-        if read.listing.records.is_empty() {
-            read.listing.index = read.listing.index.max(store_index);
-        }
-        Ok(read)
-    }
-
     async fn read_kv(&self, request: &KvRequest, uri: &Uri) -> Result<Response, Problem> {
         let scope = scope_of(request, request.key.clone());
-        let mut read = self.read_unless_lost(&scope).await?;
-        if read.listing.records.is_empty()
+        let mut read = self.read_unless_lost().await?;
+        if scope.is_empty(&read.store)
             && let Some(redirect) = kv_path::redirect_if_unclean(&request.key, uri)
         {
             return Ok(redirect);
         }
         if request.index > 0 {
+            let watched_scope = indexed_scope(&scope, &read.store);
             // A client may send a key's `ModifyIndex`, which is its stamp, in place of the index.
-            let has_current_stamp = !request.is_recursive
-                && read.listing.records.iter().any(|record| record.stamp() == request.index);
-            let known_index = if has_current_stamp { read.listing.index } else { request.index };
-            let watched_scope = if read.listing.records.is_empty() { WHOLE_STORE } else { scope.clone() };
+            let has_current_stamp = matches!(&watched_scope, SharedScope::Key(name) if read.store.stamp(name) == Some(request.index));
+            let known_index =
+                if has_current_stamp { watched_scope.index(&read.store) } else { request.index };
             drop(read);
             self.app_state.wait_for_shared_change(&watched_scope, known_index, request.wait).await?;
-            read = self.read_unless_lost(&scope).await?;
+            read = self.read_unless_lost().await?;
         }
-        let SharedRead { listing, warning } = read;
-        let response = if request.is_raw {
-            let headers =
-                [(header::CONTENT_TYPE, "text/plain"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
-            listing.records.first().map(|record| (headers, record.value().to_vec()).into_response())
-        } else {
-            request.to_json(&listing.records).map(|json| json_response(json, request.is_pretty))
-        };
+        let SharedRead { store, warning } = read;
+        let index = indexed_scope(&scope, &store).index(&store);
+        let is_large = is_large_listing(request.items(&store));
+        let request = request.clone();
+        let response =
+            self.app_state.build_listing(is_large, move || build_response(&request, &store)).await?;
         let mut response = response.unwrap_or_else(|| StatusCode::NOT_FOUND.into_response());
         let headers = response.headers_mut();
-        headers.insert("x-consul-index", listing.index.into());
+        headers.insert("x-consul-index", index.into());
         headers.insert("x-consul-knownleader", HeaderValue::from_static(warning.map_or("true", |_| "false")));
         headers.insert("x-consul-lastcontact", 0.into());
         if let Some(warning) = warning {
@@ -178,9 +163,9 @@ impl ConsulApi {
         let Some(clean_key) = kv_path::clean_key(&request.key).filter(|key| *key != request.key) else {
             return Ok(());
         };
-        let literal = self.app_state.read_shared(&scope_of(request, request.key.clone())).await?;
-        let clean = self.app_state.read_shared(&scope_of(request, clean_key.clone())).await?;
-        if literal.listing.records.is_empty() && !clean.listing.records.is_empty() {
+        let store = self.app_state.read_shared().await?.store;
+        let is_empty = |key: &str| scope_of(request, key.to_owned()).is_empty(&store);
+        if is_empty(&request.key) && !is_empty(&clean_key) {
             let detail = "the path has repeated slashes, `.` or `..`, so nothing was deleted";
             let fix = format!("check for an empty variable in the path, or delete {clean_key:?}");
             return Err(Problem::new(ProblemKind::BadRequest, detail, &fix));
@@ -188,19 +173,20 @@ impl ConsulApi {
         Ok(())
     }
 
-    async fn write_kv(&self, request: &KvRequest, value: Option<&[u8]>) -> Result<Response, Problem> {
-        let shared = self.app_state.writable_shared()?;
-        if value.is_none() {
+    async fn write_kv(
+        &self,
+        client: ClientAddress,
+        request: &KvRequest,
+        value: Option<&[u8]>,
+    ) -> Result<Response, Problem> {
+        let key = request.key.clone();
+        let writes = if let Some(value) = value {
+            self.app_state.set_shared(client, key, (value.into(), request.flags)).await?
+        } else {
+            self.app_state.writable_shared()?;
             self.refuse_if_reads_are_redirected(request).await?;
-        }
-        let writes = match value {
-            Some(value) => vec![shared.set_with_flags(&request.key, value, request.flags).await?],
-            None if request.is_recursive => shared.delete_prefix(&request.key).await?,
-            None => vec![self.app_state.delete_shared(&request.key).await?],
+            self.app_state.delete_shared(client, scope_of(request, key)).await?
         };
-        if writes.is_empty() {
-            self.app_state.check_empty_deletion().await?;
-        }
         if self.app_state.confirm_shared(&writes, DEFAULT_CONFIRMATION_WAIT).await == Confirmation::TimedOut {
             return Err(Problem::new(
                 ProblemKind::OwnerTimeout,
@@ -209,6 +195,21 @@ impl ConsulApi {
             ));
         }
         Ok(json_response("true".to_owned(), false))
+    }
+}
+
+/// Returns the scope whose index the answer to a read of `scope` has.
+fn indexed_scope(scope: &SharedScope, store: &SharedStore) -> SharedScope {
+    if scope.is_empty(store) { WHOLE_STORE } else { scope.clone() }
+}
+
+/// Returns the response to a read of `store`, or `None` if it finds nothing.
+fn build_response(request: &KvRequest, store: &SharedStore) -> Option<Response> {
+    if request.is_raw {
+        let headers = [(header::CONTENT_TYPE, "text/plain"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
+        Some((headers, request.items(store).next()?.record()?.value().to_vec()).into_response())
+    } else {
+        Some(json_response(request.to_json(store)?, request.is_pretty))
     }
 }
 

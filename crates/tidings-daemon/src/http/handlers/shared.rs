@@ -1,7 +1,8 @@
 //! Handles the routes under `/v1/shared`.
 
 mod hints;
-mod import_body;
+pub(crate) mod import;
+pub(crate) mod listing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,9 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::internal::shared::{SharedScope, import_packed, is_own_index, saved_map};
+use tidings::internal::shared::{SharedEffect, SharedScope, effects, peek};
 use tidings::shared::{SharedRecord, SharedWrite};
-use tidings_api::bodies::shared_keys::{
-    SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody, UNWRITTEN_INDEX,
-};
+use tidings_api::bodies::shared_keys::{SharedKeyBody, SharedPrefixDeletionBody, SharedWriteBody};
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::extractors::{decode_path_suffix, parse_query};
@@ -29,27 +28,12 @@ use crate::http::state::AppState;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
 };
-use hints::{NEVER_WRITTEN, NOTHING_DELETED, describe_unusable_map};
-use import_body::read_import;
+use crate::http::state::shared_write_log::ClientAddress;
+use hints::{NEVER_WRITTEN, NOTHING_DELETED};
 
-const DEFAULT_CHANGE_WAIT: Duration = Duration::from_secs(60);
 const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
 /// The time that a read with `after` always gets, because even an immediate answer comes from another task.
 const MIN_STAMP_WAIT: Duration = Duration::from_millis(100);
-
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct SharedListParams {
-    /// Lists only the keys whose names begin with this text.
-    #[serde(default)]
-    prefix: String,
-    /// The `index` of the previous response. The request then waits until one of the listed keys changes.
-    #[serde(default)]
-    index: u64,
-    /// How long to wait for a change. The default is `60s`, and the maximum is one hour.
-    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
-    #[schemars(with = "Option<String>")]
-    wait: Option<Duration>,
-}
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct SharedReadParams {
@@ -75,32 +59,22 @@ pub(crate) struct SharedWriteParams {
     flags: u64,
 }
 
-pub(crate) async fn list_shared_keys(
-    State(state): State<Arc<AppState>>,
-    uri: Uri,
-) -> Result<Response, Problem> {
-    let SharedListParams { prefix, index, wait } = parse_query(&uri)?;
-    let scope = SharedScope::Prefix(prefix.clone());
-    state.wait_for_shared_change(&scope, index, check_wait(wait, DEFAULT_CHANGE_WAIT)?).await?;
-    let SharedRead { listing, warning } = state.read_shared(&scope).await?;
-    // A first request has the index 0.
-    let may_have_seen_keys = index != 0;
-    if listing.index == UNWRITTEN_INDEX && may_have_seen_keys && !is_own_index(&state.node.shared()?, index)?
-    {
-        let detail = "this agent has never seen the keys that were read with that index, so they may be lost";
-        let fix = "keep those keys, and start a node that has them or import a backup; to start over, \
-                   send the index 0";
-        return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, fix));
-    }
-    let body = SharedListBody {
-        index: listing.index,
-        keys: listing.records.iter().map(SharedKeyBody::from).collect(),
-        warning: warning.map(str::to_owned),
-        never_written: listing.is_never_written,
-        unusable_map: describe_unusable_map(saved_map(&state.node)?, &listing).map(str::to_owned),
-        hint: state.listing_hint(&prefix, &listing).await,
-    };
-    Ok((AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response())
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct SharedPrefixDeletionParams {
+    /// Deletes the keys whose names begin with this text, which must not be empty.
+    #[serde(default)]
+    prefix: String,
+    /// How long to wait for another node to confirm the deletion. The default is `10s`, and the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+}
+
+/// How a response reports a [`Confirmation`].
+struct Outcome {
+    status: StatusCode,
+    confirmed: bool,
+    warning: Option<String>,
 }
 
 pub(crate) async fn get_shared_key(
@@ -120,8 +94,8 @@ pub(crate) async fn get_shared_key(
         let detail = format!("the write with the stamp {stamp} has not reached this node");
         return Err(Problem::new(ProblemKind::SharedKeysUnknown, detail, "try again, or ask another agent"));
     }
-    let SharedRead { listing, warning } = state.read_shared(&SharedScope::Key(name.clone())).await?;
-    let response = match listing.records.first() {
+    let SharedRead { store, warning } = state.read_shared().await?;
+    let response = match store.record(&name).filter(|record| !record.is_deleted()) {
         Some(record) if raw => {
             // These headers keep a browser from rendering the value as a page of the agent.
             let headers = [
@@ -134,7 +108,7 @@ pub(crate) async fn get_shared_key(
             Json(SharedKeyBody { warning: warning.map(str::to_owned), ..record.into() }).into_response()
         }
         None => {
-            let caveat = warning.or(listing.is_never_written.then_some(NEVER_WRITTEN));
+            let caveat = warning.or(store.is_empty().then_some(NEVER_WRITTEN));
             let caveat = caveat.map(|caveat| format!(" ({caveat})")).unwrap_or_default();
             let detail = format!("there is no shared key {name}{caveat}");
             let hint = state.owned_namesake_hint(&name).await;
@@ -147,11 +121,13 @@ pub(crate) async fn get_shared_key(
 
 pub(crate) async fn put_shared_key(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let options = WriteOptions::parse(&uri, &headers)?;
+    let SharedWriteParams { wait, flags } = parse_query(&uri)?;
+    let wait = confirmation_wait(wait, &headers)?;
     let name = parse_name(&uri)?;
     let value = read_body_within(body, SharedRecord::MAX_VALUE_LEN).await.ok_or_else(|| {
         let detail = format!("the value is incomplete or larger than {} bytes", SharedRecord::MAX_VALUE_LEN);
@@ -162,78 +138,76 @@ pub(crate) async fn put_shared_key(
         )
     })?;
     let hint = state.first_write_hint().await;
-    let write = state.writable_shared()?.set_with_flags(&name, value, options.flags).await?;
-    Ok(options.respond(&state, name, write, hint).await)
+    let writes = state.set_shared(client, name.clone(), (value.into(), flags)).await?;
+    Ok(respond_to_write(&state, name, &writes, wait, hint).await)
 }
 
 pub(crate) async fn delete_shared_key(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let options = WriteOptions::parse(&uri, &headers)?;
+    let wait = confirmation_wait(parse_query::<SharedWriteParams>(&uri)?.wait, &headers)?;
     let name = parse_name(&uri)?;
-    let write = state.delete_shared(&name).await?;
-    let hint = write.record().is_none().then(|| NOTHING_DELETED.to_owned());
-    Ok(options.respond(&state, name, write, hint).await)
+    let writes = state.delete_shared(client, SharedScope::Key(name.clone())).await?;
+    let hint =
+        state.remaining_folder_hint(&name).or_else(|| writes.is_empty().then(|| NOTHING_DELETED.to_owned()));
+    Ok(respond_to_write(&state, name, &writes, wait, hint).await)
 }
 
-pub(crate) async fn import_shared_keys(
+pub(crate) async fn delete_shared_prefix(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     uri: Uri,
     headers: HeaderMap,
-    body: Body,
 ) -> Result<Response, Problem> {
-    let options = WriteOptions::parse(&uri, &headers)?;
-    let shared = state.writable_shared()?;
-    let turn = state.import_turn.lock().await;
-    let keys = read_import(body).await?;
-    let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
-    let writes = import_packed(&shared, keys).await?;
-    drop(turn);
-    let confirmation = state.confirm_shared(&writes, options.wait).await;
-    let (status, warning) = status_and_warning(confirmation);
-    let confirmed = confirmation == Confirmation::Confirmed;
-    Ok((status, Json(SharedImportResultBody { imported: writes.len(), confirmed, warning, hint }))
-        .into_response())
+    let SharedPrefixDeletionParams { prefix, wait } = parse_query(&uri)?;
+    let wait = confirmation_wait(wait, &headers)?;
+    if prefix.is_empty() || prefix.starts_with('/') {
+        let detail = "the prefix is empty or begins with a slash, so nothing was deleted";
+        let fix = "check for an unset variable, and name a folder such as app/";
+        return Err(Problem::new(ProblemKind::BadRequest, detail, fix));
+    }
+    let writes = state.delete_shared(client, SharedScope::Prefix(prefix.clone())).await?;
+    let deleted = effects(&writes).filter(|(_, effect)| *effect == SharedEffect::Deleted).count();
+    let hint =
+        if deleted == 0 { state.listing_hint(&prefix, &peek(&state.node.shared()?)?).await } else { None };
+    let Outcome { status, confirmed, warning } = state.confirm_shared(&writes, wait).await.into();
+    Ok((status, Json(SharedPrefixDeletionBody { deleted, confirmed, warning, hint })).into_response())
 }
 
-struct WriteOptions {
-    flags: u64,
+/// Returns how long a write waits for its confirmation. Fails if the write is conditional.
+fn confirmation_wait(wait: Option<Duration>, headers: &HeaderMap) -> Result<Duration, Problem> {
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+        let fix = "remove the condition, or use a key that one node owns";
+        return Err(Problem::new(ProblemKind::BadRequest, "shared keys have no conditional writes", fix));
+    }
+    check_wait(wait, DEFAULT_CONFIRMATION_WAIT)
+}
+
+async fn respond_to_write(
+    state: &AppState,
+    key: String,
+    writes: &[SharedWrite],
     wait: Duration,
+    hint: Option<String>,
+) -> Response {
+    let stamp = writes.first().and_then(SharedWrite::record).map(SharedRecord::stamp);
+    let hint = state.owned_namesake_hint(&key).await.or(hint);
+    let Outcome { status, confirmed, warning } = state.confirm_shared(writes, wait).await.into();
+    (status, Json(SharedWriteBody { key, stamp, confirmed, warning, hint })).into_response()
 }
 
-impl WriteOptions {
-    fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Problem> {
-        if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
-            let fix = "remove the condition, or use a key that one node owns";
-            return Err(Problem::new(ProblemKind::BadRequest, "shared keys have no conditional writes", fix));
+impl From<Confirmation> for Outcome {
+    fn from(confirmation: Confirmation) -> Self {
+        let has_timed_out = confirmation == Confirmation::TimedOut;
+        Self {
+            status: if has_timed_out { StatusCode::ACCEPTED } else { StatusCode::OK },
+            confirmed: confirmation == Confirmation::Confirmed,
+            warning: has_timed_out.then(|| UNCONFIRMED_WARNING.to_owned()),
         }
-        let SharedWriteParams { wait, flags } = parse_query(uri)?;
-        Ok(Self { flags, wait: check_wait(wait, DEFAULT_CONFIRMATION_WAIT)? })
     }
-
-    async fn respond(
-        self,
-        state: &AppState,
-        key: String,
-        write: SharedWrite,
-        hint: Option<String>,
-    ) -> Response {
-        let stamp = write.record().map(SharedRecord::stamp);
-        let hint = state.owned_namesake_hint(&key).await.or(hint);
-        let confirmation = state.confirm_shared(&[write], self.wait).await;
-        let (status, warning) = status_and_warning(confirmation);
-        let confirmed = confirmation == Confirmation::Confirmed;
-        (status, Json(SharedWriteBody { key, stamp, confirmed, warning, hint })).into_response()
-    }
-}
-
-fn status_and_warning(confirmation: Confirmation) -> (StatusCode, Option<String>) {
-    if confirmation == Confirmation::TimedOut {
-        return (StatusCode::ACCEPTED, Some(UNCONFIRMED_WARNING.to_owned()));
-    }
-    (StatusCode::OK, None)
 }
 
 fn parse_name(uri: &Uri) -> Result<String, Problem> {

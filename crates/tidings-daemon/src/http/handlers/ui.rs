@@ -73,6 +73,7 @@ const ASSETS: &[EmbeddedAsset] = embed_assets![
     "screens/services.js",
     "screens/trace.js",
     "shared-keys.js",
+    "shared-listing.js",
     "single-node.js",
     "sse.js",
     "store.js",

@@ -15,7 +15,8 @@ use tidings_api::bodies::health_check::InstanceWithHealthCheck;
 use tidings_api::bodies::instance_drain::DrainResultBody;
 use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
 use tidings_api::bodies::shared_keys::{
-    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedWriteBody,
+    SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedPrefixDeletionBody,
+    SharedWriteBody,
 };
 use tidings_api::bodies::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::bodies::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
@@ -280,23 +281,36 @@ fn shared_routes() -> Vec<Route> {
     vec![
         get(
             "/v1/shared",
-            shared::list_shared_keys,
+            shared::listing::list_shared_keys,
             "Lists shared keys, optionally blocking until one changes",
         )
-        .query_params::<shared::SharedListParams>()
+        .query_params::<shared::listing::SharedListParams>()
         .scope(Scope::Cluster)
         .refuses_params(&["after"])
         .returns_json::<SharedListBody>()
         .may_fail_with(&[SharedKeysUnknown, Overloaded, NodeLeaving]),
-        post("/v1/shared", shared::import_shared_keys, "Sets several shared keys in one step, or none")
-            .query_params::<shared::SharedWriteParams>()
-            .restrict_query_params(&["wait"])
-            .strict()
-            .with_concurrency_limit(MAX_CONCURRENT_IMPORTS)
-            .accepts_json::<SharedImportBody>()
-            .returns_json::<SharedImportResultBody>()
-            .may_be_unconfirmed()
-            .may_fail_with(&[WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving]),
+        post(
+            "/v1/shared",
+            shared::import::import_shared_keys,
+            "Sets several shared keys in one step, or none",
+        )
+        .query_params::<shared::import::SharedImportParams>()
+        .strict()
+        .with_concurrency_limit(MAX_CONCURRENT_IMPORTS)
+        .accepts_json::<SharedImportBody>()
+        .returns_json::<SharedImportResultBody>()
+        .may_be_unconfirmed()
+        .may_fail_with(&[WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving]),
+        delete(
+            "/v1/shared",
+            shared::delete_shared_prefix,
+            "Deletes the shared keys under a prefix in one step",
+        )
+        .query_params::<shared::SharedPrefixDeletionParams>()
+        .strict()
+        .returns_json::<SharedPrefixDeletionBody>()
+        .may_be_unconfirmed()
+        .may_fail_with(&[WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving]),
         get("/v1/shared/{key}", shared::get_shared_key, "Returns a shared key, with who wrote it and when")
             .mounted_at(KEY_PATHS)
             .query_params::<shared::SharedReadParams>()

@@ -1,15 +1,18 @@
 //! The agent's rules for reading and writing shared keys, which its own API and the Consul API have in common.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::Error;
-use tidings::internal::shared::{SharedScope, is_own_index, list_scope, peek, peek_index, scope_changed};
+use tidings::internal::shared::{SharedItem, SharedScope, SharedStore, peek, ready_store, scope_changed};
 use tidings::internal::{may_miss_running_member, unheard_seeds};
-use tidings::shared::{SharedError, SharedKeys, SharedListing, SharedWrite};
+use tidings::shared::{SharedError, SharedKeys, SharedWrite};
+use tidings::{Error, Value};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::state::AppState;
+use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
 
 /// How long a write waits for its confirmation, unless the request says otherwise.
 pub(crate) const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
@@ -17,10 +20,14 @@ pub(crate) const UNCONFIRMED_WARNING: &str = "the write has taken effect on this
 /// The longest wait of a query whose index this agent did not issue. The client may lack a change that this agent
 /// already has, but an immediate answer would turn its loop into a busy one.
 const FOREIGN_INDEX_WAIT: Duration = Duration::from_secs(1);
+/// The size of a listing that takes about a millisecond to build.
+const MAX_SMALL_LISTING_BYTES: usize = 512 << 10;
+/// What a listing needs for each item, besides its value.
+const LISTED_ITEM_BYTES: usize = 256;
 
-/// Some shared keys, and the reason why they may be out of date.
+/// The shared keys, and the reason why they may be out of date.
 pub(crate) struct SharedRead {
-    pub(crate) listing: SharedListing,
+    pub(crate) store: SharedStore,
     pub(crate) warning: Option<&'static str>,
 }
 
@@ -32,6 +39,15 @@ pub(crate) enum Confirmation {
     /// The request wrote nothing, for example because it deleted an unknown name.
     NothingWritten,
     TimedOut,
+}
+
+/// Returns whether a listing of `items` is too large for a worker thread. It looks at a bounded number of them.
+pub(crate) fn is_large_listing<'a>(mut items: impl Iterator<Item = SharedItem<'a>>) -> bool {
+    let mut bytes = 0;
+    items.any(|item| {
+        bytes += LISTED_ITEM_BYTES + item.record().map_or(0, |record| record.value().len());
+        bytes > MAX_SMALL_LISTING_BYTES
+    })
 }
 
 impl AppState {
@@ -46,28 +62,29 @@ impl AppState {
             return Ok(());
         }
         let shared = self.node.shared()?;
-        let index = peek_index(&shared, scope)?;
-        if known_index < index && is_own_index(&shared, known_index)? {
+        let (index, is_own_index) =
+            peek(&shared).map(|store| (scope.index(&store), store.has_issued(known_index)))?;
+        if known_index < index && is_own_index {
             return Ok(());
         }
         let wait = if known_index == index { wait } else { wait.min(FOREIGN_INDEX_WAIT) };
         self.block_on_shared(wait, scope_changed(&shared, scope.clone(), index)).await.map(drop)
     }
 
-    /// Lists the shared keys in `scope`.
-    pub(crate) async fn read_shared(&self, scope: &SharedScope) -> Result<SharedRead, Problem> {
+    /// Returns a snapshot of the shared keys.
+    pub(crate) async fn read_shared(&self) -> Result<SharedRead, Problem> {
         let shared = self.node.shared()?;
         if !self.catalog.state_gaps().await?.has_joined
             && self.is_ready().await?
             && shared.status().await?.is_holder
         {
-            let listing = peek(&shared, scope)?;
+            let store = peek(&shared)?;
             let warning =
                 "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
-            return Ok(SharedRead { listing, warning: Some(warning) });
+            return Ok(SharedRead { store, warning: Some(warning) });
         }
-        match list_scope(&shared, scope.clone()).await {
-            Ok(listing) => Ok(SharedRead { listing, warning: self.staleness_warning().await? }),
+        match ready_store(&shared).await {
+            Ok(store) => Ok(SharedRead { store, warning: self.staleness_warning().await? }),
             Err(error @ Error::Shared(SharedError::NotJoined)) => {
                 let seeds = unheard_seeds(&self.node).await?.join(", ");
                 let cause = if seeds.is_empty() { seeds } else { format!(" (no answer from {seeds})") };
@@ -78,17 +95,59 @@ impl AppState {
         }
     }
 
-    /// Deletes a shared key.
-    pub(crate) async fn delete_shared(&self, name: &str) -> Result<SharedWrite, Problem> {
-        let write = self.writable_shared()?.delete(name).await?;
-        if write.record().is_none() {
+    /// Runs `build`, which makes a listing. A large one would hold up gossip and lookups, so it gets another thread.
+    pub(crate) async fn build_listing<T: Send + 'static>(
+        &self,
+        is_large: bool,
+        build: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        if !is_large {
+            return Ok(build());
+        }
+        let turn = Arc::clone(&self.large_listing_turn).lock_owned().await;
+        let build_in_turn = move || {
+            let _turn = turn;
+            build()
+        };
+        spawn_blocking(build_in_turn).await.map_err(|_| Error::Stopped)
+    }
+
+    /// Sets a shared key.
+    pub(crate) async fn set_shared(
+        &self,
+        client: ClientAddress,
+        name: String,
+        (value, flags): (Value, u64),
+    ) -> Result<Vec<SharedWrite>, Problem> {
+        let shared = self.writable_shared()?;
+        Ok(write_and_log(client, async move { shared.set_all(vec![(name, value, flags)]).await }).await?)
+    }
+
+    /// Deletes the shared keys in `scope`. Returns no write if this node has never seen one of them.
+    pub(crate) async fn delete_shared(
+        &self,
+        client: ClientAddress,
+        scope: SharedScope,
+    ) -> Result<Vec<SharedWrite>, Problem> {
+        let shared = self.writable_shared()?;
+        let delete = async move {
+            match scope {
+                SharedScope::Key(name) => {
+                    let write = shared.delete(&name).await?;
+                    Ok(Vec::from_iter(write.record().is_some().then_some(write)))
+                }
+                SharedScope::Prefix(prefix) => shared.delete_prefix(&prefix).await,
+            }
+        };
+        let writes = write_and_log(client, delete).await?;
+        if writes.is_empty() {
             self.check_empty_deletion().await?;
         }
-        Ok(write)
+        Ok(writes)
     }
 
     /// Fails if a deletion that found nothing to delete is no success, because the keys may exist elsewhere.
-    pub(crate) async fn check_empty_deletion(&self) -> Result<(), Problem> {
+    async fn check_empty_deletion(&self) -> Result<(), Problem> {
         if self.catalog.is_cut_off().await? {
             let detail = "this node does not know that shared key, but it is cut off from its cluster";
             return Err(Problem::new(
@@ -122,7 +181,7 @@ impl AppState {
     }
 
     pub(crate) async fn confirm_shared(&self, writes: &[SharedWrite], wait: Duration) -> Confirmation {
-        if writes.iter().all(|write| write.record().is_none()) {
+        if writes.is_empty() {
             return Confirmation::NothingWritten;
         }
         // The writes have taken effect, so not even a stop of the node may look like a refusal.

@@ -49,12 +49,13 @@ export function render(app) {
   const ownerCount = new Set(entries.map((entry) => entry.owner)).size;
   const sharedKeys = (app.status?.shared && app.shared.keys) || [];
   const sharedMatches = searchRows(sharedKeys, sharedKeyColumns(app.now), query);
-  const sharedCount = sharedKeys.length && !app.shared.never_written ? `, ${pluralise(sharedKeys.length, "shared key")}` : "";
+  const sharedTotal = app.status?.shared?.keys ?? 0;
+  const sharedCount = sharedTotal ? `, ${pluralise(sharedTotal, "shared key")}` : "";
   const writeButton = button("Write a key", () => openEditor(app, "owned"), { isSmall: true });
   return [
     renderHeadline([
       query
-        ? `${formatNumber(rows.length + sharedMatches.length)} of ${pluralise(entries.length + sharedKeys.length, "key")}`
+        ? `${app.shared.next || app.shared.request?.start ? "At least " : ""}${formatNumber(rows.length + sharedMatches.length)} of ${pluralise(entries.length + sharedTotal, "key")}`
         : `${pluralise(entries.length, "key")}${ownerCount ? ` on ${pluralise(ownerCount, "node")}` : ""}${sharedCount}`,
     ]),
     h(

@@ -1,6 +1,6 @@
 /** Implements the Overview screen, which says what is wrong, where, since when, and what to do about it. */
 
-import { describeChanges, describeSharedWrites, recentChanges } from "../changes.js";
+import { describeChanges, describeSharedChanges, recentChanges } from "../changes.js";
 import { renderClusterCircle, renderNodeAndSeed } from "../circle.js";
 import { button, copyButton, definitionList, renderHeadline } from "../components.js";
 import { h } from "../dom.js";
@@ -31,12 +31,7 @@ export function requiredFeeds(app) {
   const isAnyNodeSilent = [...state.snapshot.nodes.values()].some(
     (node) => node.state === "unreachable" || members.get(node.name)?.answers === false,
   );
-  return [
-    "views",
-    ...(isAnyNodeSilent ? ["evidence"] : []),
-    ...(firstFailingService(app) ? ["checks"] : []),
-    ...(app.status?.shared ? ["shared"] : []),
-  ];
+  return ["views", ...(isAnyNodeSilent ? ["evidence"] : []), ...(firstFailingService(app) ? ["checks"] : [])];
 }
 
 /**
@@ -74,7 +69,7 @@ export function render(app) {
             verdict.actions.map((action, i) => renderAction(app, action, i === 0)),
           )
         : null,
-      verdict.isHealthy && (!isAlone || app.shared.keys?.length) ? renderRecentChanges(app) : null,
+      verdict.isHealthy && (!isAlone || app.timeline?.shared_changes?.length) ? renderRecentChanges(app) : null,
     ),
     (isAlone ? renderNodeAndSeed : renderClusterCircle)(app, {
       radius,
@@ -103,12 +98,11 @@ function renderAction(app, { label, href, copyText = "", onClick }, isPrimary) {
 }
 
 /**
- * Returns the timeline's changes and the shared writes of the same period, newest first.
+ * Returns the timeline's changes, including those of shared keys, newest first.
  * @param {App} app
  */
 function listChanges(app) {
-  const since = app.now - (app.route.params.span === "day" ? 24 : 1) * HOUR_MS;
-  return [...describeChanges(recentChanges(app)), ...describeSharedWrites(app.shared.keys ?? [], since)].sort(
+  return [...describeChanges(recentChanges(app)), ...describeSharedChanges(app.timeline?.shared_changes ?? [])].sort(
     (a, b) => b.at - a.at,
   );
 }
@@ -180,5 +174,7 @@ function renderChangeList(app) {
     { key: "list", class: "change-list" },
     h("h2", null, changes.length ? "All changes" : app.timeline === undefined ? "Loading changes…" : "Nothing has changed"),
     definitionList(changes.slice(0, MAX_LISTED_CHANGES).map(({ at, text }) => [formatTime(at, now), text])),
+    changes.length > MAX_LISTED_CHANGES &&
+      h("p", { class: "muted" }, "For older changes, run ", h("code", null, "tidings timeline"), "."),
   );
 }

@@ -3,16 +3,7 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
-import {
-  accessibilityViolations,
-  cleanUpAll,
-  closeAllPages,
-  launchBrowser,
-  openScreen,
-  servePage,
-  waitForHeadline,
-  waitForText,
-} from "../harness.js";
+import { cleanUpAll, closeAllPages, launchBrowser, openScreen, servePage, waitForHeadline, waitForText } from "../harness.js";
 import { createMockAgent } from "../mock-agent.js";
 
 /** @type {import("playwright-core").Browser} */
@@ -47,12 +38,13 @@ test("a shared key can be written with a token, and an unconfirmed delete shows 
   await button("Write").click();
   await page.getByLabel("Token", { exact: true }).fill("secret");
   await page.keyboard.press("Enter");
+  await section.getByRole("link", { name: "a/" }).click();
   await button(key).click();
   assert.equal(await section.locator("pre").textContent(), "<i>text</i>");
   shared.behaviour.confirms = false;
   await button("Delete…").click();
   await button("Delete").click();
-  await waitForText(page, "0 shared keys.");
+  await waitForText(page, "0 shared keys under “a/”.");
   await waitForText(page, "No other node has confirmed the write.");
 });
 
@@ -145,24 +137,6 @@ test("the search count includes shared keys", async () => {
   await waitForHeadline(page, /^2 of 33 keys/);
 });
 
-test("the Overview lists recent shared writes, with an import as one change", async () => {
-  const write = (/** @type {number} */ minutesAgo) => ({
-    value: "1",
-    written_at: new Date(Date.now() - minutesAgo * 60_000).toISOString(),
-  });
-  const { shared, handleRequest } = createMockAgent({ nodes: 3, sharedKeys: { old: write(90), color: write(2) } });
-  const page = await openScreen(chromium, await servePage(handleRequest));
-  await waitForText(page, "“color”");
-  for (let i = 0; i < 300; i++) shared.set(`k${i}`, write(1));
-  shared.set("size", { ...write(0.99), writer: "web-1" });
-  await waitForText(page, "“size”");
-  assert.deepEqual(await page.locator(".recent-changes dd").allTextContents(), [
-    "web-1 wrote the shared key “size”",
-    "api-1 wrote 300 shared keys",
-    "api-1 wrote the shared key “color”",
-  ]);
-});
-
 test("a read-only agent offers no editing, and an agent without shared keys has no section", async () => {
   const { section, button } = await openSharedKeys({ color: { value: "green" } }, { writable: false });
   await button("color").click();
@@ -172,23 +146,4 @@ test("a read-only agent offers no editing, and an agent without shared keys has 
   await page.waitForResponse(/v1\/status/);
   await page.waitForResponse(/v1\/status/);
   assert.doesNotMatch(await page.getByRole("main").innerText(), /shared/i);
-});
-
-test("a full map can be scrolled and searched, is accessible, and fits the viewport", async () => {
-  const keys = Object.fromEntries(
-    Array.from({ length: 2_048 }, (_, i) => [`k${i}/${"n".repeat(200)}`, { value: "v".repeat(200) }]),
-  );
-  for (const width of [1_440, 390]) {
-    const { page, section, button } = await openSharedKeys(keys, { width });
-    await page.getByRole("button", { name: "Go to shared keys" }).click();
-    await section.getByRole("button", { name: "k0/" }).waitFor();
-    assert.ok((await section.getByRole("row").count()) < 100);
-    await page.evaluate("scrollTo(0, document.body.scrollHeight)");
-    await section.getByRole("button", { name: "k2047/" }).click();
-    await page.getByRole("searchbox").fill("k2047/");
-    await waitForText(page, "1 of 2,048 shared keys.");
-    await button("Write a shared key").click();
-    assert.deepEqual(await accessibilityViolations(page), []);
-    assert.equal(await page.evaluate("document.documentElement.scrollWidth"), width);
-  }
 });

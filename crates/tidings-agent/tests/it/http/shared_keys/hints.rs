@@ -98,7 +98,7 @@ fn habits_from_other_stores_get_a_warning() {
     assert_hint(
         &agent,
         "shared export backup.json",
-        0,
+        1,
         "`tidings shared export >FILE.new && mv FILE.new FILE`",
     );
     assert_eq!(agent.run_cli(&["shared", "set", "schedule", "@daily"]).stderr, "");

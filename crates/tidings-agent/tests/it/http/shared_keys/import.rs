@@ -4,6 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tidings::internal::shared::read_saved_records;
+use tidings_api::bodies::shared_keys::ImportedKeyBody;
+use tidings_api::shared_import;
 
 use super::start_pair;
 use crate::harness::process::Process;
@@ -29,8 +31,9 @@ fn handlers_run_once_for_a_changed_import_and_not_for_a_repeated_one() {
         let args = ["shared", "watch", "app/", "--exec", "cat", "--api", &agent.api_endpoint];
         Process::spawn_reading(tidings_command().args(args))
     });
-    for new_count in [0, 40, 300] {
-        assert_eq!(import(&ann, &export(300, new_count), &[]).stdout, "imported 300 keys\n");
+    for (new_count, changed) in [(0, 0), (40, 40), (300, 260)] {
+        let summary = format!("imported 300 keys: 0 added, {changed} changed, 0 deleted\n");
+        assert_eq!(import(&ann, &export(300, new_count), &[]).stdout, summary);
         for watch in &watches {
             assert_eq!(watch.next_line().matches(r#""new""#).count(), new_count);
         }
@@ -106,4 +109,60 @@ fn other_files_get_the_expected_format() {
     agent
         .run_cli(&["shared", "import", dir.path().to_str().unwrap()])
         .assert_failed(1, "no readable shared keys");
+}
+
+#[test]
+fn import_that_would_not_do_what_it_says_is_refused() {
+    let agent = Agent::start("ann", &[]);
+    for (text, reason) in [
+        (r#"{"dry_run": true, "keys": [{"key": "a", "value": ""}]}"#, "unknown field `dry_run`"),
+        (r#"{"keys": [{"key": "a", "value": "", "delete": true}]}"#, "unknown field `delete`"),
+        (r#"{"keys": [{"key": "a", "value": "x", "ttl": "1s"}]}"#, "unknown field `ttl`"),
+        (r#"{"keys": [{"key": "a", "value": "x", "value_base64": "eQ=="}]}"#, "has both"),
+        (r#"{"keys": [{"key": "a", "value": "x"}, {"key": "a", "value": "y"}]}"#, "different values"),
+        (r#"{"keys": [{"key": "a", "value": "x"}], "next": "b"}"#, "unknown field `next`"),
+    ] {
+        import(&agent, text, &[]).assert_failed(1, reason);
+        let response = agent.request("POST", "/v1/shared", text.as_bytes());
+        assert!(response.status == 400 && response.body.contains(reason), "{}", response.body);
+    }
+    assert_eq!(agent.get_json("/v1/status")["shared"]["names"], 0);
+    let repeated = r#"{"keys": [{"key": "a", "value": "x"}, {"key": "a", "value_base64": "eA=="}]}"#;
+    assert_eq!(import(&agent, repeated, &[]).stdout, "imported 1 key: 1 added, 0 changed, 0 deleted\n");
+}
+
+#[test]
+fn all_oversized_values_are_named() {
+    let agent = Agent::start("ann", &[]);
+    let entry = |key, len| json!({"key": key, "flags": 0, "value": "AAAA".repeat(len)});
+    let text = json!([entry("ca/1", 174_763), entry("fine", 1), entry("ca/2", 200_000)]).to_string();
+    let output = import(&agent, &text, &[]);
+    output.assert_failed(1, "2 keys cannot be written");
+    for expected in ["\"ca/1\"", "524289 bytes", "\"ca/2\"", "split each value"] {
+        assert!(output.stderr.contains(expected), "{}", output.stderr);
+    }
+}
+
+/// Each store is at a limit, and JSON makes the most of its bytes.
+#[test]
+#[ignore = "takes half a minute"]
+fn full_store_survives_an_export_and_an_import() {
+    for (count, value_len) in [(131_072_u64, 506), (128, 524_282)] {
+        let [source, target] = ["ann", "bob"].map(|name| Agent::start(name, &[]));
+        let entry = |index: u64| {
+            // Every fourth value is not UTF-8, and the others are NUL characters.
+            let bytes = vec![if index.is_multiple_of(4) { 0xff } else { 0 }; value_len];
+            ImportedKeyBody::new(&format!("{index:06}"), &bytes, u64::MAX - index)
+        };
+        let original = format!(
+            r#"{{"keys":{}}}"#,
+            serde_json::to_string(&Vec::from_iter((0..count).map(entry))).unwrap()
+        );
+        assert_eq!(import(&source, &original, &["--wait", "5m"]).exit_code, Some(0));
+        assert_eq!(source.get_json("/v1/status")["shared"]["bytes"], 64 << 20);
+        let backup = source.run_cli_ok(&["shared", "export"]);
+        assert_eq!(import(&target, &backup, &["--wait", "5m"]).exit_code, Some(0));
+        let restored = shared_import::parse(&target.run_cli_ok(&["shared", "export"])).unwrap();
+        assert!(restored.iter().eq(shared_import::parse(&original).unwrap().iter()));
+    }
 }

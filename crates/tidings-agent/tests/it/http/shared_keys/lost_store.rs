@@ -26,7 +26,7 @@ fn listing_tells_a_new_store_from_an_emptied_one() {
     agent.run_cli_ok(&["shared", "delete", "color"]);
     let listing = agent.get_json("/v1/shared");
     assert_eq!([&listing["keys"], &listing["never_written"]], [&json!([]), &Value::Null]);
-    agent.run_cli_ok(&["shared", "export"]);
+    agent.run_cli(&["shared", "export"]).assert_failed(1, "no shared key exists");
 }
 
 #[test]

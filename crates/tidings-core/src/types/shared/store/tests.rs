@@ -139,3 +139,23 @@ fn store_at_its_limit_takes_only_entries_that_do_not_enlarge_it() {
         assert_eq!(store.merge(&record(name, value, stamp, "ann"), limit), outcome, "{name} {value:?}");
     }
 }
+
+#[test]
+fn listing_rolls_up_folders_and_omits_deleted_ones() {
+    let names = ["a", "a/", "a/b", "a/c/", "a/c/d", "a/c/e/f", "a/c0", "a/é/x", "b/a"];
+    let mut store: SharedStore = names.map(|name| record(name, Some(b""), 1, "ann")).into_iter().collect();
+    store.extend(["a/c/a", "a/d/gone", "a/gone"].map(|name| record(name, None, 1, "ann")));
+    let list = |prefix, separator, start| {
+        let describe = |item: SharedItem<'_>| match item {
+            SharedItem::Key(record) => record.name().to_owned(),
+            SharedItem::Folder { name, key_count } => format!("{name}({key_count})"),
+        };
+        store.list(prefix, separator, start).map(describe).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(list("", "", ""), names.join(" "));
+    assert_eq!(list("", "/", ""), "a a/(7) b/(1)");
+    assert_eq!(list("a/", "/", ""), "a/ a/b a/c/(3) a/c0 a/é/(1)");
+    assert_eq!(list("a/", "/", "a/c/"), "a/c/(3) a/c0 a/é/(1)");
+    assert_eq!(list("a/c", "/e", "a"), "a/c/ a/c/d a/c/e(1) a/c0");
+    assert_eq!(list("a/", "/", "b"), "");
+}

@@ -1,9 +1,8 @@
 //! Explains answers about shared keys that are correct, but probably not what the user wanted.
 
-use tidings::internal::shared::{SavedMap, SharedScope, default_cluster_warning, peek};
-use tidings::shared::SharedListing;
+use tidings::internal::shared::{SavedMap, SharedScope, SharedStore, default_cluster_warning, peek};
 use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix};
-use tidings_api::text_format::shell_quote;
+use tidings_api::text_format::{format_count, shell_quote};
 
 use crate::http::state::AppState;
 
@@ -15,8 +14,18 @@ pub(super) const NOTHING_DELETED: &str = "this agent has never seen that name: g
 impl AppState {
     /// Points to the shared key `name` if it exists, for a request about an owned key.
     pub(crate) fn shared_namesake_hint(&self, name: &str, command: &str) -> Option<String> {
-        let listing = peek(&self.node.shared().ok()?, &SharedScope::Key(name.to_owned())).ok()?;
-        (!listing.records.is_empty()).then(|| describe_shared_namesake(name, command))
+        let store = peek(&self.node.shared().ok()?).ok()?;
+        (!SharedScope::Key(name.to_owned()).is_empty(&store)).then(|| describe_shared_namesake(name, command))
+    }
+
+    /// Says that deleting the key `name` has left the folder of that name.
+    pub(super) fn remaining_folder_hint(&self, name: &str) -> Option<String> {
+        let folder = format!("{}/", name.strip_suffix('/').unwrap_or(name));
+        let count = peek(&self.node.shared().ok()?).ok()?.key_count(&folder);
+        let command = format!("tidings shared delete --prefix {}", shell_quote(&folder));
+        let keys = format_count(count, "key");
+        (count > 0)
+            .then(|| format!("the folder {folder} still has {keys}: to delete all of it, run `{command}`"))
     }
 
     /// Points to a node that owns a key `name`, for a request about a shared key.
@@ -30,9 +39,9 @@ impl AppState {
         ))
     }
 
-    /// Explains why the `listing` of `prefix` is empty, if a mistake or a lost store may be the reason.
-    pub(super) async fn listing_hint(&self, prefix: &str, listing: &SharedListing) -> Option<String> {
-        if !listing.records.is_empty() {
+    /// Explains why `store` has no key under `prefix`, if a mistake or a lost store may be the reason.
+    pub(super) async fn listing_hint(&self, prefix: &str, store: &SharedStore) -> Option<String> {
+        if store.key_count(prefix) > 0 {
             return None;
         }
         if prefix.starts_with('/') {
@@ -42,7 +51,7 @@ impl AppState {
             Some(hint) => Some(hint.to_owned()),
             None => self.owned_prefix_hint(prefix).await,
         };
-        let never_written = listing.is_never_written.then(|| NEVER_WRITTEN.to_owned());
+        let never_written = store.is_empty().then(|| NEVER_WRITTEN.to_owned());
         never_written.into_iter().chain(mistake).reduce(|first, second| format!("{first}; {second}"))
     }
 
@@ -68,11 +77,11 @@ impl AppState {
     }
 }
 
-/// Returns why keys that were on this agent's disk may be missing from `listing`.
-pub(super) fn describe_unusable_map(saved_map: SavedMap, listing: &SharedListing) -> Option<&'static str> {
+/// Returns why keys that were on this agent's disk may be missing from `store`.
+pub(super) fn describe_unusable_map(saved_map: SavedMap, store: &SharedStore) -> Option<&'static str> {
     match saved_map {
         SavedMap::Damaged => Some("this agent found its saved shared keys damaged when it started"),
-        SavedMap::Present if listing.is_never_written => {
+        SavedMap::Present if store.is_empty() => {
             Some("this agent has saved shared keys before, but none is left on its disk")
         }
         SavedMap::OtherCluster => {

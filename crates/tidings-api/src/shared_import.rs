@@ -1,0 +1,199 @@
+//! Parses and checks an import of shared keys, for the command line and the agent alike.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use tidings::internal::shared::{PackedKeys, SharedStore};
+use tidings::shared::{SharedError, SharedRecord};
+
+use crate::bodies::ValueBody;
+use crate::bodies::shared_keys::{ImportedKeyBody, SharedImportBody};
+use crate::text_format::format_count;
+
+/// The number of invalid keys that an error describes.
+const MAX_LISTED_FAULTS: usize = 100;
+/// The number of characters of a name that an error shows.
+const MAX_SHOWN_NAME_LEN: usize = 256;
+
+/// Why an import is refused.
+#[derive(Debug)]
+pub enum ImportError {
+    /// The text has another form than an export.
+    Malformed(serde_json::Error),
+    /// The keys alone exceed the limits of a store.
+    TooLarge(SharedError),
+    /// Some keys cannot be written. Only the first faults are listed.
+    InvalidKeys { faults: Vec<String>, count: usize },
+    /// No key is under the prefix to prune, so the import would only delete it.
+    NothingUnderPrefix(String),
+    /// The prefix to prune is empty.
+    EmptyPrefix,
+}
+
+/// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list
+/// could pass for base64.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConsulEntry {
+    key: String,
+    flags: u64,
+    value: String,
+}
+
+/// Collects the keys one at a time, so that memory stays within the limits of a store.
+#[derive(Default)]
+struct Collector {
+    keys: PackedKeys,
+    count: usize,
+    bytes: usize,
+    faults: Vec<String>,
+    fault_count: usize,
+}
+
+/// Deserializes a list of items of the type `T`, up to the first that exceeds the limits of a store.
+struct KeyList<T>(Collector, PhantomData<T>);
+
+/// Returns the keys in `text`, which is an export of Tidings or of Consul.
+pub fn parse(text: &str) -> Result<PackedKeys, ImportError> {
+    let collector = if text.trim_start().starts_with('[') {
+        serde_json::from_str::<KeyList<ConsulEntry>>(text).map(|list| list.0)
+    } else {
+        serde_json::from_str::<SharedImportBody<KeyList<ImportedKeyBody>>>(text).map(|import| import.keys.0)
+    };
+    collector.map_err(ImportError::Malformed)?.finish()
+}
+
+/// Refuses to prune `prefix` if that looks like an unset variable, a typing error or the wrong file.
+pub fn check_pruning(keys: &PackedKeys, prefix: &str) -> Result<(), ImportError> {
+    if prefix.is_empty() {
+        Err(ImportError::EmptyPrefix)
+    } else if keys.iter().any(|(name, ..)| name.starts_with(prefix)) {
+        Ok(())
+    } else {
+        Err(ImportError::NothingUnderPrefix(prefix.to_owned()))
+    }
+}
+
+impl Collector {
+    fn is_too_large(&self) -> bool {
+        self.count > SharedStore::MAX_KEYS || self.bytes > SharedStore::MAX_BYTES
+    }
+
+    fn add(&mut self, ImportedKeyBody { key, value, value_base64, flags, .. }: ImportedKeyBody) {
+        self.count += 1;
+        let value = match (value, value_base64) {
+            (Some(text), None) => Ok(text.into_bytes()),
+            (None, Some(text)) => ValueBody::Base64(text).to_bytes().map_err(|_| "has invalid base64"),
+            (None, None) => Err("needs a string in `value`, or base64 in `value_base64`"),
+            (Some(_), Some(_)) => Err("has both `value` and `value_base64`"),
+        };
+        let value = match value {
+            Ok(value) => value,
+            Err(reason) => return self.add_fault(&key, reason),
+        };
+        match SharedRecord::validate(&key, &value) {
+            Ok(()) => {
+                self.bytes += key.len() + value.len();
+                self.keys.push(&key, &value, flags);
+            }
+            Err(error) => self.add_fault(&key, &format!("is refused, because {error}")),
+        }
+    }
+
+    fn add_fault(&mut self, name: &str, reason: &str) {
+        self.fault_count += 1;
+        if self.faults.len() < MAX_LISTED_FAULTS {
+            let name: String = name.chars().take(MAX_SHOWN_NAME_LEN).collect();
+            self.faults.push(format!("{name:?} {reason}"));
+        }
+    }
+
+    fn finish(mut self) -> Result<PackedKeys, ImportError> {
+        if self.is_too_large() {
+            let error =
+                SharedError::Full { max_keys: SharedStore::MAX_KEYS, max_bytes: SharedStore::MAX_BYTES };
+            return Err(ImportError::TooLarge(error));
+        }
+        let keys = std::mem::take(&mut self.keys);
+        let mut sorted: Vec<_> = keys.iter().collect();
+        sorted.sort_unstable();
+        for same_name in sorted.chunk_by(|one, other| one.0 == other.0) {
+            if same_name.len() > 1 && same_name.first() != same_name.last() {
+                self.add_fault(same_name[0].0, "occurs with different values or flags");
+            }
+        }
+        if self.fault_count > 0 {
+            return Err(ImportError::InvalidKeys { faults: self.faults, count: self.fault_count });
+        }
+        Ok(keys)
+    }
+}
+
+impl<'de, T: Deserialize<'de> + Into<ImportedKeyBody>> Deserialize<'de> for KeyList<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self(Collector::default(), PhantomData))
+    }
+}
+
+impl<'de, T: Deserialize<'de> + Into<ImportedKeyBody>> Visitor<'de> for KeyList<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of keys")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
+        while let Some(item) = items.next_element::<T>()? {
+            self.0.add(item.into());
+            if self.0.is_too_large() {
+                while items.next_element::<IgnoredAny>()?.is_some() {}
+                break;
+            }
+        }
+        Ok(self)
+    }
+}
+
+impl From<ConsulEntry> for ImportedKeyBody {
+    fn from(ConsulEntry { key, flags, value }: ConsulEntry) -> Self {
+        Self { key, value_base64: Some(value), flags, ..Self::default() }
+    }
+}
+
+impl ImportError {
+    /// Returns what the user can do about the error.
+    pub fn fix(&self) -> &'static str {
+        match self {
+            Self::Malformed(_) => {
+                "pass the output of `tidings shared export` or `consul kv export`, or JSON such as \
+                 {\"keys\": [{\"key\": \"color\", \"value\": \"green\"}]}; to store a settings file as one key, run \
+                 `tidings shared set app.env - <app.env`"
+            }
+            Self::TooLarge(_) => "remove the keys that are no longer needed, and keep large data elsewhere",
+            Self::InvalidKeys { .. } => "correct or remove those keys, and split each value that is too long",
+            Self::NothingUnderPrefix(_) => {
+                "check the prefix and the file; to delete all those keys, run `tidings shared delete --prefix PREFIX`"
+            }
+            Self::EmptyPrefix => "check for an unset variable, and name a folder such as app/",
+        }
+    }
+}
+
+impl fmt::Display for ImportError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(error) => write!(f, "it is not an export ({error})"),
+            Self::TooLarge(error) => error.fmt(f),
+            Self::InvalidKeys { faults, count } => {
+                write!(f, "{} cannot be written: {}", format_count(*count, "key"), faults.join("; "))?;
+                if *count > faults.len() { write!(f, "; and {} more", count - faults.len()) } else { Ok(()) }
+            }
+            Self::NothingUnderPrefix(prefix) => {
+                write!(f, "it has no key under {prefix:?}, so pruning would delete every key there")
+            }
+            Self::EmptyPrefix => f.write_str("the prefix to prune is empty"),
+        }
+    }
+}

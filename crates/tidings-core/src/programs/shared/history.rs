@@ -1,0 +1,140 @@
+//! Remembers who has recently changed which keys. It keeps no values.
+
+use std::collections::BTreeMap;
+
+use crate::types::shared::entry::SharedEntry;
+use crate::types::shared::key_summary::KeySummary;
+use crate::types::shared::record::SharedRecord;
+use crate::types::time::WallClock;
+
+const MAX_CHANGES: usize = 2_048;
+
+/// The latest changes of the shared keys that a node has seen since it started.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedHistory {
+    /// The changes, oldest first.
+    pub changes: Vec<SharedChange>,
+    /// The time of the latest change that was dropped to make room.
+    pub last_dropped_at: Option<WallClock>,
+}
+
+/// What one request has changed. Requests at one node within a millisecond count as one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedChange {
+    /// The time of the request by its writer's clock, but no later than its arrival.
+    pub at: WallClock,
+    /// The node that accepted the request, or `None` for deletions that arrived only as compact tombstones.
+    pub writer: Option<String>,
+    /// The keys that were created, or got another value or other flags.
+    pub set: KeySummary,
+    /// The keys that were deleted.
+    pub deleted: KeySummary,
+}
+
+/// All records of a request have the same time and writer, in whatever pieces they arrive.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The changes of each millisecond.
+    changes: BTreeMap<WallClock, Vec<SharedChange>>,
+    len: usize,
+    last_dropped_at: Option<WallClock>,
+}
+
+impl History {
+    /// Records that `entry` has changed the key `name`.
+    pub(super) fn record(&mut self, name: &str, entry: &SharedEntry, arrived_at: WallClock) {
+        let record = entry.record();
+        let at = record.map_or(WallClock(entry.stamp()), SharedRecord::written_at).min(arrived_at);
+        if Some(at) <= self.last_dropped_at {
+            return;
+        }
+        let writer = record.map(SharedRecord::writer);
+        let changes = self.changes.entry(at).or_default();
+        let index =
+            changes.iter().position(|change| change.writer.as_deref() == writer).unwrap_or_else(|| {
+                let writer = writer.map(str::to_owned);
+                changes.reserve_exact(1);
+                changes.push(SharedChange {
+                    at,
+                    writer,
+                    set: KeySummary::default(),
+                    deleted: KeySummary::default(),
+                });
+                self.len += 1;
+                changes.len() - 1
+            });
+        let change = &mut changes[index];
+        if entry.live_record().is_some() { &mut change.set } else { &mut change.deleted }.add(name);
+        if self.len > MAX_CHANGES
+            && let Some((at, dropped)) = self.changes.pop_first()
+        {
+            self.len -= dropped.len();
+            self.last_dropped_at = Some(at);
+        }
+    }
+
+    pub(super) fn snapshot(&self) -> SharedHistory {
+        let changes = self.changes.values().flat_map(|changes| attribute_compact_tombstones(changes.clone()));
+        SharedHistory { changes: changes.collect(), last_dropped_at: self.last_dropped_at }
+    }
+}
+
+/// A large deletion is partly compacted before it spreads. The rest has the same time, and names the writer.
+fn attribute_compact_tombstones(mut changes: Vec<SharedChange>) -> Vec<SharedChange> {
+    changes.sort_by(|one, other| one.writer.cmp(&other.writer));
+    if let [compact, named] = &mut changes[..]
+        && compact.writer.is_none()
+        && named.deleted.count > 0
+    {
+        named.deleted.merge(&compact.deleted);
+        changes.remove(0);
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::node_name::NodeName;
+    use crate::types::shared::entry::CompactTombstone;
+    use crate::types::shared::record::NameHash;
+
+    fn write(history: &mut History, name: &str, value: Option<&[u8]>, writer: &str, at: u64) {
+        let record = SharedRecord::new(name, value, 0, &NodeName::new(writer).unwrap(), None, WallClock(at));
+        history.record(name, &record.into(), WallClock(10_000));
+    }
+
+    #[test]
+    fn request_is_one_change_in_whatever_order_and_form_it_arrives() {
+        let mut history = History::default();
+        for name in ["a/é9", "a/è3", "a/é1"] {
+            write(&mut history, name, None, "ann", 5);
+            write(&mut history, name, Some(b""), "bob", 99_999);
+        }
+        for (name, stamp) in [("a/é2", 5), ("a/é5", 5), ("a/0", 5), ("b", 6)] {
+            let tombstone = SharedEntry::Compact(CompactTombstone::new(NameHash::of(name), stamp));
+            history.record(name, &tombstone, WallClock(10_000));
+        }
+        let changes = history.snapshot().changes;
+        let origins = changes.iter().map(|change| (change.at.0, change.writer.as_deref()));
+        assert!(origins.eq([(5, Some("ann")), (6, None), (10_000, Some("bob"))]), "{changes:?}");
+        let names = ["a/0", "a/è3", "a/é1", "a/é2", "a/é5"].map(str::to_owned).into();
+        assert_eq!(changes[0].deleted, KeySummary { count: 6, names, prefix: "a/".to_owned() });
+        assert_eq!((changes[2].set.count, changes[2].set.prefix.as_str()), (3, "a/"));
+    }
+
+    #[test]
+    fn oldest_changes_are_dropped_and_reported() {
+        let mut history = History::default();
+        for at in (1..=3_000).chain([7]) {
+            write(&mut history, "color", Some(b""), "ann", at);
+        }
+        let SharedHistory { changes, last_dropped_at } = history.snapshot();
+        assert_eq!(
+            (changes.len(), changes[0].at.0, last_dropped_at),
+            (MAX_CHANGES, 953, Some(WallClock(952)))
+        );
+    }
+}

@@ -1,0 +1,123 @@
+//! Handles `POST /v1/shared`, which imports keys or previews that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::{IntoResponse as _, Response};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use tidings::internal::shared::{PackedKeys, SharedEffect, effects, import_packed, preview_import};
+use tidings::shared::SharedRecord;
+use tidings_api::bodies::shared_keys::{
+    MAX_IMPORT_BYTES, SharedEffectBody, SharedEffectCountsBody, SharedImportResultBody,
+};
+use tidings_api::shared_import::{self, ImportError};
+use tokio::task::spawn_blocking;
+
+use super::{Outcome, confirmation_wait};
+use crate::http::extractors::parse_query;
+use crate::http::handlers::kv::write::optional_duration_serde;
+use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::request_body::{decode_body, read_large_body};
+use crate::http::state::AppState;
+use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct SharedImportParams {
+    /// How long to wait for another node to confirm the import. The default is `10s`, and the maximum is one hour.
+    #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
+    #[schemars(with = "Option<String>")]
+    wait: Option<Duration>,
+    /// Also deletes the keys under this prefix that the import lacks. The import must have a key under it.
+    prune: Option<String>,
+    /// Writes nothing, and lists the keys that would be added, changed and deleted.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(crate) async fn import_shared_keys(
+    State(state): State<Arc<AppState>>,
+    client: ClientAddress,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let SharedImportParams { wait, prune, dry_run } = parse_query(&uri)?;
+    let wait = confirmation_wait(wait, &headers)?;
+    let shared = state.writable_shared()?;
+    let turn = state.import_turn.lock().await;
+    let keys = read_import(body, prune.clone()).await?;
+    let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
+    if dry_run {
+        let batch = preview_import(&shared, keys, prune).await?;
+        let changes = Some(batch.effects().filter_map(describe_effect).collect());
+        return Ok(Json(SharedImportResultBody { changes, hint, ..count(batch.effects()) }).into_response());
+    }
+    let writes = write_and_log(client, async move { import_packed(&shared, keys, prune).await }).await?;
+    drop(turn);
+    let Outcome { status, confirmed, warning } = state.confirm_shared(&writes, wait).await.into();
+    Ok((status, Json(SharedImportResultBody { confirmed, warning, hint, ..count(effects(&writes)) }))
+        .into_response())
+}
+
+async fn read_import(body: Body, pruned_prefix: Option<String>) -> Result<PackedKeys, Problem> {
+    let bytes = read_large_body(body, MAX_IMPORT_BYTES).await.ok_or_else(|| {
+        let detail = format!("the import is incomplete or larger than {MAX_IMPORT_BYTES} bytes");
+        Problem::new(
+            ProblemKind::TooLarge,
+            detail,
+            "send the values in `value_base64`, or use `tidings shared import`",
+        )
+    })?;
+    let parse = move || {
+        let keys = shared_import::parse(&decode_body(&bytes)?).map_err(to_problem)?;
+        if let Some(prefix) = pruned_prefix {
+            shared_import::check_pruning(&keys, &prefix).map_err(to_problem)?;
+        }
+        Ok(keys)
+    };
+    spawn_blocking(parse).await.map_err(|_| tidings::Error::Stopped)?
+}
+
+fn to_problem(error: ImportError) -> Problem {
+    let is_too_large = matches!(error, ImportError::TooLarge(_));
+    let kind = if is_too_large { ProblemKind::InsufficientStorage } else { ProblemKind::BadRequest };
+    Problem::new(kind, format!("invalid import: {error}"), error.fix())
+}
+
+/// Returns the result of an unconfirmed import with these `effects`.
+fn count<'a>(effects: impl Iterator<Item = (&'a SharedRecord, SharedEffect)>) -> SharedImportResultBody {
+    let mut imported = 0;
+    let mut counts = SharedEffectCountsBody::default();
+    for (record, effect) in effects {
+        imported += usize::from(!record.is_deleted());
+        match effect {
+            SharedEffect::Added => counts.added += 1,
+            SharedEffect::Changed => counts.changed += 1,
+            SharedEffect::Deleted => counts.deleted += 1,
+            SharedEffect::Unchanged => {}
+        }
+    }
+    SharedImportResultBody {
+        imported,
+        counts: Some(counts),
+        changes: None,
+        confirmed: false,
+        warning: None,
+        hint: None,
+    }
+}
+
+fn describe_effect((record, effect): (&SharedRecord, SharedEffect)) -> Option<SharedEffectBody> {
+    let action = match effect {
+        SharedEffect::Added => "add",
+        SharedEffect::Changed => "change",
+        SharedEffect::Deleted => "delete",
+        SharedEffect::Unchanged => return None,
+    };
+    Some(SharedEffectBody { key: record.name().to_owned(), action: action.to_owned() })
+}

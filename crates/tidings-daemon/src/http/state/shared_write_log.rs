@@ -1,0 +1,59 @@
+//! Logs which client has written which shared keys, but never a value.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::net::SocketAddr;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use tidings::Error;
+use tidings::internal::shared::{KeySummary, SharedEffect, effects};
+use tidings::shared::SharedWrite;
+use tidings_api::bodies::timeline::KeySummaryBody;
+
+/// The address of a request's client, which is `None` on the Unix socket. The server attaches it as an extension.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ClientAddress(pub(crate) Option<SocketAddr>);
+
+/// Carries out `request`, and logs its writes even if the client hangs up meanwhile.
+pub(crate) async fn write_and_log(
+    client: ClientAddress,
+    request: impl Future<Output = Result<Vec<SharedWrite>, Error>> + Send + 'static,
+) -> Result<Vec<SharedWrite>, Error> {
+    let logged = async move { request.await.inspect(|writes| log(client, writes)) };
+    tokio::spawn(logged).await.map_err(|_| Error::Stopped)?
+}
+
+fn log(client: ClientAddress, writes: &[SharedWrite]) {
+    let [mut set, mut deleted, mut unchanged] = <[KeySummary; 3]>::default();
+    for (record, effect) in effects(writes) {
+        match effect {
+            SharedEffect::Added | SharedEffect::Changed => set.add(record.name()),
+            SharedEffect::Deleted => deleted.add(record.name()),
+            SharedEffect::Unchanged => unchanged.add(record.name()),
+        }
+    }
+    let parts = [("set", set), ("deleted", deleted), ("kept", unchanged)];
+    let parts =
+        parts.into_iter().filter_map(|(verb, keys)| Some(format!("{verb} {}", KeySummaryBody::new(keys)?)));
+    if let Some(change) = parts.reduce(|first, second| format!("{first}; {second}")) {
+        tracing::info!(%client, change, "accepted a write");
+    }
+}
+
+impl fmt::Display for ClientAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(address) => address.fmt(f),
+            None => f.write_str("unix-socket"),
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for ClientAddress {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(parts.extensions.get().copied().unwrap_or_default())
+    }
+}

@@ -283,7 +283,7 @@ def test_bad_settings(arguments, error, words):
         (lambda node: node.get(b"a"), TypeError, "key must be a str"),
         (lambda node: node.get(""), ValueError, "1 to 240 bytes"),
         (lambda node: node.set("a", None), TypeError, "json.dumps"),
-        (lambda node: node.set("a", "x" * 70_000), ValueError, "store the data elsewhere"),
+        (lambda node: node.set("a", "x" * 524_289), ValueError, "store the data elsewhere"),
         (lambda node: node.set("a", "1", timeout=-1), ValueError, "zero or more"),
         (lambda node: node.publish("a", "x" * 70_000), ValueError, "publish a reference"),
         (lambda node: node.subscribe(""), ValueError, "topic"),
@@ -293,7 +293,7 @@ def test_bad_settings(arguments, error, words):
         (lambda node: node.counters.increment("a", 0), ValueError, "between 1 ms and ten years"),
         (lambda node: node.counters.increment("a", 60, "1"), TypeError, "amount must be an int"),
         (lambda node: node.counters.get(7), TypeError, "key must be a str"),
-        (lambda node: [node.set(str(key), "x" * 60_000) for key in range(20)], tidings.Error, "fewer and smaller"),
+        (lambda node: [node.set(str(key), "x" * 524_288) for key in range(128)], tidings.Error, "delete keys"),
     ],
 )
 def test_bad_arguments(node, call, error, words):

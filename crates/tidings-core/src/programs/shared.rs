@@ -49,15 +49,13 @@ use crate::types::key_value::{Key, Value};
 use crate::types::node_name::NodeId;
 use crate::types::shared::entry::SharedEntry;
 use crate::types::shared::record::SharedRecord;
-use crate::types::shared::store::SharedStore;
+use crate::types::shared::store::{MAX_NAMED_TOMBSTONES, SharedStore};
 use crate::types::time::{Moment, Time};
 use crate::wire::store_message::WriteRange;
 
 /// The gossip intervals within which a cluster nearly always contacts a seed that has restarted.
 const FOUNDER_WAIT_INTERVALS: u32 = 5;
 const MAX_FOUNDER_WAIT: Duration = Duration::from_secs(5);
-/// The number of tombstones with names beyond which a node compacts the older half.
-const MAX_NAMED_TOMBSTONES: usize = 8_192;
 const MAX_OWED_RECEIPTS: usize = 1_024;
 
 /// The program's state, which is `None` on a node that only relays offers.
@@ -125,7 +123,8 @@ impl Participant {
             merges: Merges::default(),
             next_slice_at: None,
             is_compacting: false,
-            max_named_tombstones: MAX_NAMED_TOMBSTONES,
+            // Compacting would rule out a rollback.
+            max_named_tombstones: MAX_NAMED_TOMBSTONES.max(previous_release::limit(config).keys),
             saves: Saves::new(config.durable),
             confirmations: Confirmations::new(random),
             offers: Offers::new(now.moment),

@@ -103,10 +103,8 @@ impl PreviousRelease {
 
     pub(super) fn allows(&self, usage: StoreUsage, batch: &SharedBatch, config: &Config) -> bool {
         let before = size_of(usage);
-        let limit = StateSize {
-            keys: before.keys.max(config.max_keys / 8),
-            bytes: before.bytes.max(config.max_bytes / 8),
-        };
+        let limit = limit(config);
+        let limit = StateSize { keys: before.keys.max(limit.keys), bytes: before.bytes.max(limit.bytes) };
         !self.restricts_store()
             || batch.max_value_len <= MAX_OFFERED_VALUE_LEN
                 && size_of(usage.plus(batch.growth)).is_within(limit)
@@ -206,6 +204,11 @@ impl PreviousRelease {
         let bytes: Vec<_> = endorsed.flat_map(|(incarnation, _)| *incarnation).collect();
         (!bytes.is_empty()).then(|| bytes.into())
     }
+}
+
+/// Returns the size beyond which 0.1.5 refuses to enlarge a store, where deleted names count as keys.
+pub(super) fn limit(config: &Config) -> StateSize {
+    StateSize { keys: config.max_keys / 8, bytes: config.max_bytes / 8 }
 }
 
 fn replica_of(cluster: &Cluster, id: NodeId) -> Option<&Replica> {

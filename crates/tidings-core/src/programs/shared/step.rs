@@ -152,7 +152,8 @@ impl Participant {
     fn survey_peers(&mut self, link: &StoreLink<'_>) {
         let previous_count = self.survey.live.len();
         self.survey = Survey::new(link.cluster, &self.peers);
-        self.contacts = self.survey.contacts(|id| link.routes.address_book.can_gossip_with(id));
+        self.survey.restrict_to_neighbours(|id| link.routes.address_book.can_gossip_with(id));
+        self.contacts = self.survey.contacts();
         self.has_stale_survey = false;
         self.has_news |= self.survey.live.len() != previous_count;
         if self.survey.live.len() > previous_count {

@@ -21,6 +21,8 @@ pub(super) struct Peer {
     pub id: NodeId,
     pub header: Header,
     pub is_holder: bool,
+    /// Whether this node can expect to reach the peer directly.
+    pub is_neighbour: bool,
 }
 
 impl Survey {
@@ -28,7 +30,7 @@ impl Survey {
         let mut survey = Self::default();
         for (&id, &Announcement { header, mark }) in peers {
             if let Some(header) = header.filter(|_| cluster.member_state(id) == Some(MemberState::Live)) {
-                survey.live.push(Peer { id, header, is_holder: mark.is_some() });
+                survey.live.push(Peer { id, header, is_holder: mark.is_some(), is_neighbour: true });
             } else if mark.is_some_and(|mark| !mark.is_provisional) {
                 survey.absent_holders.push(id);
             }
@@ -41,11 +43,18 @@ impl Survey {
         self.live.iter().filter(|peer| peer.is_holder)
     }
 
-    /// Returns the peers with which to exchange the store: this node's neighbours, if it has any that take part.
-    pub(super) fn contacts(&self, is_neighbour: impl Fn(NodeId) -> bool) -> Vec<Peer> {
-        let all = self.live.iter().filter(|peer| peer.header.can_pull).copied();
-        let neighbours: Vec<_> = all.clone().filter(|peer| is_neighbour(peer.id)).collect();
-        if neighbours.is_empty() { all.collect() } else { neighbours }
+    /// Applies this node's list of neighbours, unless none of them takes part.
+    pub(super) fn restrict_to_neighbours(&mut self, is_neighbour: impl Fn(NodeId) -> bool) {
+        if self.live.iter().any(|peer| is_neighbour(peer.id)) {
+            for peer in &mut self.live {
+                peer.is_neighbour = is_neighbour(peer.id);
+            }
+        }
+    }
+
+    /// Returns the peers with which to exchange the store.
+    pub(super) fn contacts(&self) -> Vec<Peer> {
+        self.live.iter().filter(|peer| peer.is_neighbour && peer.header.can_pull).copied().collect()
     }
 
     /// Returns the nodes that a node which is not ready waits for.

@@ -21,9 +21,13 @@ fn numbered(count: usize) -> Vec<SharedEntry> {
 }
 
 fn founder(name: &str, saved: SharedStore) -> Gossiper {
+    founder_with(Config::new("test"), name, saved)
+}
+
+fn founder_with(config: Config, name: &str, saved: SharedStore) -> Gossiper {
     let identity =
         Identity { name: NodeName::new(name).unwrap(), address: ([127, 0, 0, 1], 1).into(), saved: None };
-    let mut node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
+    let mut node = Gossiper::new(config, identity, 1, NOW).unwrap();
     node.enable_shared_keys(NOW, Some(saved));
     node.handle_timeout(NOW);
     node.found(NOW);
@@ -43,6 +47,7 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
         id: NodeId(1),
         header: Header { has_lost_map: false, can_pull: false, ..header },
         is_holder: true,
+        is_neighbour: true,
     };
     let evidence = Evidence {
         join_stage: JoinStage::Synced,
@@ -66,7 +71,7 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
 #[test]
 fn node_of_the_previous_release_neither_replaces_nor_blocks_a_larger_store() {
     let header = Participant::new(&Config::new("test"), Some(SharedStore::default()), 0, NOW).header();
-    let peer = |header| Peer { id: NodeId(1), header, is_holder: true };
+    let peer = |header| Peer { id: NodeId(1), header, is_holder: true, is_neighbour: true };
     let old = peer(Header { can_pull: false, ..header });
     let unready = peer(header);
     let ready = peer(Header { is_ready_holder: true, ..header });
@@ -74,6 +79,7 @@ fn node_of_the_previous_release_neither_replaces_nor_blocks_a_larger_store() {
         (false, vec![old, ready], true, false, false),
         (false, vec![old, unready], true, false, false),
         (true, vec![old, ready], true, false, false),
+        (true, vec![old, Peer { is_neighbour: false, ..ready }], true, false, true),
         (true, vec![old, unready], true, false, true),
         (true, vec![old, unready], true, true, false),
         (true, vec![old], false, false, false),
@@ -178,4 +184,22 @@ fn pieces_may_overlap_and_arrive_in_any_order() {
         assert_eq!(reassembly.add(piece(range), 1_000), None);
     }
     assert_eq!(reassembly.add(piece(15..35), 1_000), Some(body));
+}
+
+#[test]
+fn tombstones_keep_their_names_while_the_previous_release_could_hold_them() {
+    let writer = NodeName::new("ann").unwrap();
+    let tombstone =
+        |index: usize| SharedRecord::new(&index.to_string(), None, 0, &writer, None, NOW.wall).into();
+    for (max_keys, has_compacted) in [(Config::new("test").max_keys, true), (200_000, false)] {
+        let mut node = founder_with(
+            Config { max_keys, ..Config::new("test") },
+            "ann",
+            (0..9_000).map(tombstone).collect(),
+        );
+        for _ in 0..10 {
+            run_timer(&mut node);
+        }
+        assert_eq!(node.shared_store().unwrap().has_compact_tombstones(), has_compacted);
+    }
 }

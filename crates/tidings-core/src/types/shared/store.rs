@@ -15,6 +15,8 @@ use crate::types::time::WallClock;
 
 /// The index that readers see for names that have no entry. It is the same on every node and in every run.
 const UNWRITTEN_INDEX: u64 = 1;
+/// The number of tombstones with names beyond which a node compacts the older half.
+pub(crate) const MAX_NAMED_TOMBSTONES: usize = 8_192;
 
 /// The shared keys at one moment: a last-writer-wins map in which a deletion leaves a permanent tombstone.
 ///
@@ -318,6 +320,10 @@ impl Extend<SharedEntry> for SharedStore {
     fn extend<I: IntoIterator<Item = SharedEntry>>(&mut self, entries: I) {
         for entry in entries {
             self.merge(&entry, None);
+            // A journal can have far more tombstones with names than its node ever held at once.
+            if self.named_tombstone_count() > MAX_NAMED_TOMBSTONES && self.has_compact_tombstones() {
+                self.compact_oldest_tombstone();
+            }
         }
     }
 }

@@ -159,3 +159,10 @@ fn listing_rolls_up_folders_and_omits_deleted_ones() {
     assert_eq!(list("a/c", "/e", "a"), "a/c/ a/c/d a/c/e(1) a/c0");
     assert_eq!(list("a/", "/", "b"), "");
 }
+
+#[test]
+fn loading_a_compacted_store_keeps_few_tombstones_with_names() {
+    let tombstones = (0..10_000).map(|index| record(&index.to_string(), None, index, "ann"));
+    let store: SharedStore = iter::once(compact("old", 0)).chain(tombstones).collect();
+    assert_eq!((store.named_tombstone_count(), store.usage().names), (MAX_NAMED_TOMBSTONES, 10_001));
+}

@@ -7,9 +7,9 @@
 //!
 //! The only copy of the newest state is therefore never overwritten. A kill, a power cut, a full disk or a
 //! torn sector can damage the data being written, but the previous state remains. Nothing depends on the
-//! order in which a file system persists renames and directory entries. Files never shrink, so a full disk
-//! still has room for a state that is no larger than an earlier one, provided that the file system writes in
-//! place.
+//! order in which a file system persists renames and directory entries. The files of a node's own state never
+//! shrink, so a full disk still has room for a state that is no larger than an earlier one, provided that the file
+//! system writes in place.
 //!
 //! # Damage
 //! - Both slots hold the same state, so one damaged slot loses nothing.
@@ -234,6 +234,18 @@ impl<S: StateFormat> Disk<S> {
         }
         if let Some(lock) = &self.lock {
             lock.mark_directory_used();
+        }
+        Ok(())
+    }
+
+    /// Cuts the files to what a state of `state_len` bytes needs, with some room to grow. That state must have just
+    /// been [saved](Self::save).
+    pub(crate) fn release_unused_space(&self, state_len: usize) -> io::Result<()> {
+        let max_len = state_len + state_len / 8 + journal::MIN_JOURNAL_BYTES;
+        for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
+            if self.files.len(file)? > max_len {
+                OsDirectory(self.dir.clone()).open_for_writing(file)?.set_len(max_len as u64)?;
+            }
         }
         Ok(())
     }

@@ -28,7 +28,8 @@ pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
     /// file if necessary. Never truncates, so that the file keeps the disk space that it once had.
     fn write(&self, file: &str, offset: usize, bytes: &[u8]) -> io::Result<()>;
 
-    /// Like [`write`](Self::write), for more bytes than should be in memory at once.
+    /// Like [`write`](Self::write), for more bytes than should be in memory at once. A failure does not leave the file
+    /// longer.
     fn write_chunks(
         &self,
         file: &str,
@@ -89,18 +90,12 @@ impl FileSystem for OsDirectory {
         offset: usize,
         chunks: &mut dyn Iterator<Item = Vec<u8>>,
     ) -> io::Result<()> {
-        let mut file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, self.open_for_writing(file)?);
-        file.seek(SeekFrom::Start(offset as u64))?;
-        let mut unsynced_len = 0;
-        for chunk in chunks {
-            if unsynced_len >= MAX_UNSYNCED_BYTES {
-                fsync::sync_data(file.get_ref())?;
-                unsynced_len = 0;
-            }
-            file.write_all(&chunk)?;
-            unsynced_len += chunk.len();
-        }
-        fsync::sync_data(&file.into_inner()?)
+        let file = self.open_for_writing(file)?;
+        let previous_len = file.metadata()?.len();
+        write_and_sync(&file, offset, chunks).inspect_err(|_| {
+            // The useless bytes would keep the disk full.
+            let _ = file.set_len(previous_len);
+        })
     }
 
     fn write_unsynced(&self, file: &str, bytes: &[u8]) -> io::Result<()> {
@@ -118,6 +113,22 @@ impl FileSystem for OsDirectory {
     fn sync_directory(&self) -> io::Result<()> {
         fsync::sync_dir(&self.0)
     }
+}
+
+fn write_and_sync(file: &File, offset: usize, chunks: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
+    let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
+    writer.seek(SeekFrom::Start(offset as u64))?;
+    let mut unsynced_len = 0;
+    for chunk in chunks {
+        if unsynced_len >= MAX_UNSYNCED_BYTES {
+            fsync::sync_data(file)?;
+            unsynced_len = 0;
+        }
+        writer.write_all(&chunk)?;
+        unsynced_len += chunk.len();
+    }
+    writer.flush()?;
+    fsync::sync_data(file)
 }
 
 /// Creates `dir` and its missing ancestors, and calls `sync_dir` on the parent of each new directory. Without

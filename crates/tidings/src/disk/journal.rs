@@ -10,7 +10,7 @@
 //! durable and before the write is acknowledged, but is not synced. The count is thus exact after `kill -9`,
 //! and never too high after a power cut. Earlier releases neither read nor write it.
 
-use std::io;
+use std::{io, iter};
 
 use super::file_formats;
 use super::file_system::FileSystem;
@@ -22,7 +22,7 @@ pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
 /// The size of a disk block, which the disk writes as one unit, in bytes.
 const BLOCK_BYTES: usize = 4_096;
 /// The minimum size to which the journal file is preallocated, in bytes.
-const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * BLOCK_BYTES };
+pub(super) const MIN_JOURNAL_BYTES: usize = if cfg!(test) { 4 * BLOCK_BYTES } else { 64 * BLOCK_BYTES };
 
 /// The write position in the journal, which logs the changes since the latest snapshot of the state.
 #[derive(Debug)]
@@ -147,16 +147,15 @@ pub(super) fn replay<S: StateFormat>(
     state: S,
 ) -> (S, JournalIntegrity) {
     let mut remaining = bytes;
-    let mut changes = Vec::new();
     let mut index = 0;
-    while let Some(body) = file_formats::decode_journal_record(remaining, sequence, index)
-        && let Some(change) = S::decode_changes(body)
-    {
+    let state = state.apply(iter::from_fn(|| {
+        let body = file_formats::decode_journal_record(remaining, sequence, index)?;
+        let change = S::decode_changes(body)?;
         let padded_len = (file_formats::RECORD_OVERHEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
         remaining = remaining.get(padded_len..).unwrap_or_default();
-        changes.push(change);
         index += 1;
-    }
+        Some(change)
+    }));
     let saved_count = load_record_count(files, sequence);
     // Records are written in order, so a record after the damaged one proves that the damaged one was once
     // intact.
@@ -179,7 +178,7 @@ pub(super) fn replay<S: StateFormat>(
     } else {
         JournalIntegrity::Intact
     };
-    (state.apply(changes), integrity)
+    (state, integrity)
 }
 
 /// Returns whether the undecodable `bytes` start with the header of record `index`, and that record fits in

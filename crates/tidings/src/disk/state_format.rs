@@ -20,7 +20,7 @@ pub(crate) trait StateFormat: Sized {
     fn decode(bytes: &[u8]) -> Option<(NodeName, Self)>;
     fn encode_changes(owner: &NodeName, changes: &Self::Changes) -> Vec<u8>;
     fn decode_changes(bytes: &[u8]) -> Option<Self::Changes>;
-    fn apply(self, changes: Vec<Self::Changes>) -> Self;
+    fn apply(self, changes: impl Iterator<Item = Self::Changes>) -> Self;
 }
 
 impl StateFormat for SavedState {
@@ -43,7 +43,7 @@ impl StateFormat for SavedState {
         file_formats::decode_changes(bytes)
     }
 
-    fn apply(self, changes: Vec<SavedChanges>) -> Self {
+    fn apply(self, changes: impl Iterator<Item = SavedChanges>) -> Self {
         self.with_changes(changes)
     }
 }
@@ -78,8 +78,8 @@ impl StateFormat for SharedStore {
         decode_entries(bytes)
     }
 
-    fn apply(mut self, changes: Vec<Vec<SharedEntry>>) -> Self {
-        self.extend(changes.into_iter().flatten());
+    fn apply(mut self, changes: impl Iterator<Item = Vec<SharedEntry>>) -> Self {
+        self.extend(changes.flatten());
         self
     }
 }

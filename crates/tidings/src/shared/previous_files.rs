@@ -6,12 +6,34 @@ use std::path::Path;
 use tidings_core::{SavedState, SharedRecord, SharedStore};
 
 use crate::disk::state_format::store_owner;
-use crate::disk::{Disk, LOCK_FILE, STATE_SLOT_FILES};
+use crate::disk::{Disk, FileSystem as _, LOCK_FILE, OsDirectory, STATE_SLOT_FILES};
 use crate::error::Error;
+
+/// The file whose time says when the new files last took in the old ones.
+const MIGRATION_MARKER: &str = "migrated";
 
 /// Returns whether an earlier release has used the `shared-` directory `dir`.
 pub(super) fn exist(dir: &Path) -> bool {
     STATE_SLOT_FILES.into_iter().chain([LOCK_FILE, "journal"]).any(|file| dir.join(file).exists())
+}
+
+/// Records that the new files have all that the old ones have, if there are any.
+pub(super) fn mark_as_migrated(dir: &Path) -> io::Result<()> {
+    if exist(dir) { OsDirectory(dir.to_owned()).write(MIGRATION_MARKER, 0, b"\n") } else { Ok(()) }
+}
+
+/// Returns whether the old files are outdated without the new ones.
+pub(super) fn were_migrated(dir: &Path) -> bool {
+    dir.join(MIGRATION_MARKER).exists()
+}
+
+/// Returns whether the old files were never migrated, or have been written since, as in a rollback. The first save
+/// of each run writes the slots.
+pub(super) fn may_have_unmigrated_writes(dir: &Path) -> bool {
+    let written_at = |file| dir.join(file).metadata().ok().filter(|file| file.len() > 0)?.modified().ok();
+    written_at(MIGRATION_MARKER).is_none_or(|migrated_at| {
+        STATE_SLOT_FILES.into_iter().any(|slot| written_at(slot) > Some(migrated_at))
+    })
 }
 
 /// Returns what is intact in the node's own `dir`, and whether that may lack a write.
@@ -36,6 +58,7 @@ fn to_store(state: SavedState) -> SharedStore {
 mod tests {
     use std::fs;
     use std::path::PathBuf;
+    use std::time::{Duration, SystemTime};
 
     use tempfile::TempDir;
     use tidings_core::{Entry, Key, Value, Version};
@@ -78,26 +101,53 @@ mod tests {
         Ok(())
     }
 
+    async fn migrate(data_dir: &TempDir) -> Result<(), Error> {
+        let node = start(data_dir).await?;
+        node.shared()?.set("size", "9").await?;
+        node.stop().await;
+        Ok(())
+    }
+
+    /// Returns whether a new node serves the key that 0.1.5 saved, and fails if it denies the key.
+    async fn serves_old_key(data_dir: &TempDir) -> Result<bool, Error> {
+        match start(data_dir).await?.shared()?.reader()?.get("0") {
+            Err(Error::Shared(SharedError::NotReady { .. })) => Ok(false),
+            result => Ok(result?.map(|_| true).expect("the key is not denied")),
+        }
+    }
+
     #[tokio::test]
-    async fn damage_counts_only_until_the_keys_are_in_the_new_files() -> Result<(), Error> {
-        for has_migrated in [false, true] {
+    async fn damage_counts_unless_the_files_were_migrated_after_their_last_write() -> Result<(), Error> {
+        let [earlier, later] = [SystemTime::UNIX_EPOCH, SystemTime::now() + Duration::from_secs(3_600)];
+        for (has_migrated, written_at, is_served) in
+            [(false, earlier, false), (true, earlier, true), (true, later, false)]
+        {
             let data_dir = TempDir::new().unwrap();
             let dir = save_as_previous_release(data_dir.path(), 1);
             if has_migrated {
-                let node = start(&data_dir).await?;
-                node.shared()?.set("size", "9").await?;
-                node.stop().await;
+                migrate(&data_dir).await?;
             }
             for slot in STATE_SLOT_FILES {
                 fs::write(dir.join(slot), "garbage").unwrap();
+                fs::File::options()
+                    .write(true)
+                    .open(dir.join(slot))
+                    .unwrap()
+                    .set_modified(written_at)
+                    .unwrap();
             }
-            match start(&data_dir).await?.shared()?.reader()?.get("0") {
-                Ok(record) => assert!(has_migrated && record.is_some()),
-                Err(error) => {
-                    assert!(!has_migrated && matches!(error, Error::Shared(SharedError::NotReady { .. })));
-                }
-            }
+            assert_eq!(serves_old_key(&data_dir).await?, is_served);
         }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn old_files_do_not_stand_in_for_lost_new_ones() -> Result<(), Error> {
+        let data_dir = TempDir::new().unwrap();
+        let dir = save_as_previous_release(data_dir.path(), 1);
+        migrate(&data_dir).await?;
+        fs::remove_dir_all(dir.join("store")).unwrap();
+        assert!(!serves_old_key(&data_dir).await?);
         Ok(())
     }
 }

@@ -124,7 +124,11 @@ impl StoreFiles {
             files.sync_directory()?;
         }
         store.extend(self.remains.iter().flat_map(SharedStore::entries));
-        disk.save(&store)
+        disk.save(&store)?;
+        // The store is saved, and the next full save repeats these steps if they fail.
+        let _ = disk.release_unused_space(store.encoded_len());
+        let _ = previous_files::mark_as_migrated(&self.dir);
+        Ok(())
     }
 
     /// Creates the directory for the first save.
@@ -146,12 +150,13 @@ impl StoreFiles {
             recovered.damage.log();
         }
         let mut is_damaged = is_marked_as_damaged(&self.dir) || recovered.has_lost_writes(&disk);
-        let has_migrated = recovered.saved_state.is_some();
+        is_damaged |= recovered.saved_state.is_none() && previous_files::were_migrated(&self.dir);
         let mut store = recovered.saved_state.unwrap_or_default();
         if previous_files::exist(&self.dir) {
+            let is_needed = previous_files::may_have_unmigrated_writes(&self.dir);
             let (previous, is_previous_damaged) = previous_files::recover(&self.dir)?;
             store.extend(previous.entries());
-            is_damaged |= is_previous_damaged && !has_migrated;
+            is_damaged |= is_previous_damaged && is_needed;
         }
         let store = if is_damaged {
             self.saved_map = SavedMap::Damaged;
@@ -201,14 +206,20 @@ pub(super) fn read_store_of_other_node(data_dir: &Path, cluster: &str) -> Result
 }
 
 fn inspect(dir: &Path) -> io::Result<SharedStore> {
-    let store =
+    let mut store =
         match Disk::<SharedStore>::inspect_completed_writes(&dir.join(STORE_FILES_DIR), store_owner())? {
-            Some(mut store) => {
-                store.extend(previous_files::inspect(dir).unwrap_or_default().entries());
-                store
+            None if previous_files::were_migrated(dir) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the files in `store` are missing"));
             }
-            None => previous_files::inspect(dir)?,
+            store => store.unwrap_or_default(),
         };
+    match previous_files::inspect(dir) {
+        Ok(previous) => store.extend(previous.entries()),
+        Err(error) if previous_files::exist(dir) && previous_files::may_have_unmigrated_writes(dir) => {
+            return Err(error);
+        }
+        Err(_) => {}
+    }
     // The marker is written before the remains are saved, so it is checked after they are read.
     refuse_if_marked(dir).map(|()| store)
 }

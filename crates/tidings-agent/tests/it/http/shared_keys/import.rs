@@ -73,6 +73,8 @@ fn import_that_a_full_disk_refuses_is_not_on_that_disk() {
     let map =
         fs::read_dir(disk).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
     assert_eq!(read_saved_records(&map).unwrap().len(), 1);
+    let lens = ["state-0", "state-1"].map(|slot| map.join("store").join(slot).metadata().unwrap().len());
+    assert!(lens.iter().all(|len| *len < 300_000), "the import has not given its space back: {lens:?}");
 }
 
 #[test]

@@ -44,6 +44,17 @@ impl Gossiper {
         }
     }
 
+    /// Ends a founder's wait to catch up with a peer, once it would have forgotten the one that contacted it.
+    pub(super) fn forget_first_contact(&mut self, now: Time) {
+        let contacted_at = self.lifecycle.join_progress.first_contacted_at;
+        if self.lifecycle.join_progress.is_unsynced_founder
+            && contacted_at.is_some_and(|at| now.moment.since(at) >= self.config.forget_after)
+            && self.node_ids().len() == 1
+        {
+            self.lifecycle.join_progress.is_unsynced_founder = false;
+        }
+    }
+
     /// Contacts several seeds per round until a node that has already joined responds. Regular rounds would
     /// take too long to find the few joined nodes among many that are new or down. Skips the addresses that the
     /// round has already `contacted`.

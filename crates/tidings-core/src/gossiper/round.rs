@@ -113,6 +113,7 @@ impl Gossiper {
             self.gossip_with_address(now, address, None);
         }
         self.search_for_joined_node(now, &addresses);
+        self.forget_first_contact(now);
         self.retry_advertised_address(now);
         self.fetch_planner().expire_needs(now);
         self.rejection_tracker().postpone_rejections_during_fetches(now);

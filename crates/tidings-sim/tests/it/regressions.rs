@@ -46,6 +46,7 @@ macro_rules! regression_tests {
 }
 
 regression_tests! {
+    founder_outlasts_a_peer_that_only_sent_a_syn: "founder-outlasts-a-peer-that-only-sent-a-syn";
     starved_sleepers_do_not_prolong_an_overload: "starved-sleepers-do-not-prolong-an-overload";
     checker_allows_a_publisher_to_push_a_write_at_once: "checker-allows-a-publisher-to-push-a-write-at-once";
     slow_node_detects_a_crash_despite_late_datagrams: "slow-node-detects-a-crash-despite-late-datagrams";

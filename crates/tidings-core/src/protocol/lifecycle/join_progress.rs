@@ -47,6 +47,8 @@ pub(crate) struct JoinProgress {
     has_joined: bool,
     /// Whether this node has joined as a founder, and has not caught up with any peer since.
     pub(crate) is_unsynced_founder: bool,
+    /// When a peer first contacted this node, if that made it join as a founder.
+    pub(crate) first_contacted_at: Option<Moment>,
     /// Whether the application has [declared](crate::Gossiper::found) this node the first of its cluster.
     pub(crate) is_declared_founder: bool,
     /// Whether this node has ever had the same state as a peer that had run for `forget_after`.

@@ -39,6 +39,7 @@ impl JoinTracker<'_> {
         if is_lone_founder(self.join_progress, self.address_book) {
             self.mark_joined();
             self.join_progress.is_unsynced_founder = true;
+            self.join_progress.first_contacted_at = Some(now.moment);
         }
         self.join_progress.join_status(now.moment, self.config)
     }

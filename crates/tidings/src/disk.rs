@@ -60,10 +60,11 @@ pub(crate) use damage_report::DamageReport;
 use damage_report::RecoverableDamage;
 pub(crate) use file_system::{FileSystem, OsDirectory};
 use file_system::{add_file_name_context, indicates_damaged_file};
-use journal::{JOURNAL_FILE, Journal, JournalIntegrity};
+pub(crate) use journal::JOURNAL_FILE;
+use journal::{Journal, JournalIntegrity};
 use lock::DirectoryLock;
 pub(crate) use preflight_check::check_data_dir_usable;
-use state_format::StateFormat;
+use state_format::{EncodeState, StateFormat};
 use vanished_files::SavedCopy;
 
 pub(crate) const STATE_SLOT_FILES: [&str; 2] = ["state-0", "state-1"];
@@ -207,7 +208,10 @@ impl<S: StateFormat> Disk<S> {
 
     /// Replaces the saved state with `state`, which is durable once this returns. On failure, the disk holds
     /// either the old state or the new one.
-    pub(crate) fn save(&self, state: &S) -> io::Result<()> {
+    pub(crate) fn save(&self, state: &S) -> io::Result<()>
+    where
+        S: EncodeState,
+    {
         let mut write_position = self.lock_write_position();
         let sequence = write_position.snapshot_sequence + 1;
         let mut state_len = 0;
@@ -252,7 +256,10 @@ impl<S: StateFormat> Disk<S> {
 
     /// Merges the journal's changes, if any, into a new snapshot of the full state. Files that were damaged while the
     /// node ran are left untouched, so that the next start reports the damage.
-    pub(crate) fn compact_journal(&self) -> io::Result<()> {
+    pub(crate) fn compact_journal(&self) -> io::Result<()>
+    where
+        S: EncodeState,
+    {
         if self.lock_write_position().journal.as_ref().is_none_or(Journal::is_empty) {
             return Ok(());
         }
@@ -273,7 +280,10 @@ impl<S: StateFormat> Disk<S> {
 
     /// Appends `changes` to the journal, where they are durable once this returns. On failure, the disk holds
     /// either the old state or the new one, and the next save must write the full state.
-    pub(crate) fn save_changes(&self, changes: &S::Changes) -> io::Result<()> {
+    pub(crate) fn save_changes(&self, changes: &S::Changes) -> io::Result<()>
+    where
+        S: EncodeState,
+    {
         let mut write_position = self.lock_write_position();
         let mut journal = write_position.journal.take().ok_or(io::ErrorKind::InvalidInput)?;
         journal.append(&*self.files, &S::encode_changes(&self.node_name, changes))?;
@@ -299,10 +309,9 @@ impl<S: StateFormat> Disk<S> {
             };
             let journal = disk.files.read(JOURNAL_FILE)?.unwrap_or_default();
             let (state, integrity) = journal::replay(&*disk.files, &journal, snapshot_sequence, saved_state);
-            let is_newest = disk
-                .scan_state_slots()?
-                .newest
-                .is_some_and(|slot| slot.snapshot_sequence == snapshot_sequence);
+            let sequence_of = |file| Some(file_formats::decode_state_slot(&disk.files.read(file).ok()??)?.0);
+            let is_newest =
+                STATE_SLOT_FILES.into_iter().filter_map(sequence_of).max() == Some(snapshot_sequence);
             if is_newest && !matches!(integrity, JournalIntegrity::RecordsLost) {
                 return Ok(Some(state));
             }

@@ -36,11 +36,12 @@ pub(crate) mod warnings;
 pub(crate) mod watchers;
 pub(crate) mod writing;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{Gossiper, SharedEffect, SharedStore, SharedWriteId, Value};
+use tidings_core::{Gossiper, SharedEffect, SharedEntry, SharedStore, SharedWriteId, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
 
 pub use self::reader::SharedReader;
@@ -195,9 +196,10 @@ impl SharedKeys {
         let own = self.snapshot()?.store;
         let read = move || {
             let saved = store::read_store_of_other_node(&data_dir, &cluster)?;
+            let names: BTreeSet<_> = saved.iter().map(SharedEntry::hash).collect();
             // Even an entry that changes nothing tells the node that it has a saved store.
-            let news = saved.entries().filter(|entry| !own.covers(entry)).chain(saved.entries().take(1));
-            Ok::<_, Error>((news.collect(), saved.entries().count()))
+            let news = saved.iter().filter(|entry| !own.covers(entry)).chain(saved.first());
+            Ok::<_, Error>((news.cloned().collect(), names.len()))
         };
         let (entries, count) = self.run_blocking(read).await??;
         self.node.run_in_driver(move |driver, now| driver.core.merge_saved_shared(now, entries)).await?;

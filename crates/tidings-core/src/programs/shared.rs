@@ -287,6 +287,7 @@ impl Participant {
             can_pull: true,
             is_ready_holder: self.readiness.is_ready_holder(),
             is_available: !self.is_leaving && !self.saves.is_failing(),
+            has_outgrown_previous_release: self.previous_release.is_outgrown,
             digest: self.published_digest.0,
         }
     }

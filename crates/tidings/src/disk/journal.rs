@@ -16,7 +16,7 @@ use super::file_formats;
 use super::file_system::FileSystem;
 use super::state_format::StateFormat;
 
-pub(super) const JOURNAL_FILE: &str = "journal";
+pub(crate) const JOURNAL_FILE: &str = "journal";
 pub(super) const RECORD_COUNT_FILE: &str = "journal.count";
 
 /// The size of a disk block, which the disk writes as one unit, in bytes.

@@ -11,32 +11,33 @@ use super::file_formats;
 const STORE_FORMAT: u8 = 1;
 const ENTRIES_PER_CHUNK: usize = 64;
 
-/// A value that is saved whole in the slots, and whose changes go into the journal. Decoding never panics.
+/// A value that is read from a slot and from the changes in the journal. Decoding never panics.
 pub(crate) trait StateFormat: Sized {
     type Changes;
 
-    /// Returns the length of the encoding, and its chunks.
-    fn encode(&self, owner: &NodeName) -> (usize, impl Iterator<Item = Vec<u8>>);
     fn decode(bytes: &[u8]) -> Option<(NodeName, Self)>;
-    fn encode_changes(owner: &NodeName, changes: &Self::Changes) -> Vec<u8>;
     fn decode_changes(bytes: &[u8]) -> Option<Self::Changes>;
     fn apply(self, changes: impl Iterator<Item = Self::Changes>) -> Self;
 }
 
+/// A value that is also saved.
+pub(crate) trait EncodeState: StateFormat {
+    /// Returns the length of the encoding, and its chunks.
+    fn encode(&self, owner: &NodeName) -> (usize, impl Iterator<Item = Vec<u8>>);
+    fn encode_changes(owner: &NodeName, changes: &Self::Changes) -> Vec<u8>;
+}
+
+/// What the shared keys can be read into. A list is much faster to fill than a store, but keeps overwritten entries.
+pub(crate) trait SharedEntries: Default + FromIterator<SharedEntry> + Extend<SharedEntry> {}
+
+impl SharedEntries for SharedStore {}
+impl SharedEntries for Vec<SharedEntry> {}
+
 impl StateFormat for SavedState {
     type Changes = SavedChanges;
 
-    fn encode(&self, owner: &NodeName) -> (usize, impl Iterator<Item = Vec<u8>>) {
-        let body = file_formats::encode_state(owner, self);
-        (body.len(), iter::once(body))
-    }
-
     fn decode(bytes: &[u8]) -> Option<(NodeName, Self)> {
         file_formats::decode_state(bytes)
-    }
-
-    fn encode_changes(owner: &NodeName, changes: &SavedChanges) -> Vec<u8> {
-        file_formats::encode_changes(owner, changes)
     }
 
     fn decode_changes(bytes: &[u8]) -> Option<SavedChanges> {
@@ -48,9 +49,35 @@ impl StateFormat for SavedState {
     }
 }
 
-impl StateFormat for SharedStore {
+impl EncodeState for SavedState {
+    fn encode(&self, owner: &NodeName) -> (usize, impl Iterator<Item = Vec<u8>>) {
+        let body = file_formats::encode_state(owner, self);
+        (body.len(), iter::once(body))
+    }
+
+    fn encode_changes(owner: &NodeName, changes: &SavedChanges) -> Vec<u8> {
+        file_formats::encode_changes(owner, changes)
+    }
+}
+
+impl<T: SharedEntries> StateFormat for T {
     type Changes = Vec<SharedEntry>;
 
+    fn decode(bytes: &[u8]) -> Option<(NodeName, Self)> {
+        Some((store_owner(), decode_entries(bytes)?))
+    }
+
+    fn decode_changes(bytes: &[u8]) -> Option<Vec<SharedEntry>> {
+        decode_entries(bytes)
+    }
+
+    fn apply(mut self, changes: impl Iterator<Item = Vec<SharedEntry>>) -> Self {
+        self.extend(changes.flatten());
+        self
+    }
+}
+
+impl EncodeState for SharedStore {
     fn encode(&self, _: &NodeName) -> (usize, impl Iterator<Item = Vec<u8>>) {
         let mut entries = self.entries();
         let chunks = iter::repeat_with(move || {
@@ -64,23 +91,10 @@ impl StateFormat for SharedStore {
         )
     }
 
-    fn decode(bytes: &[u8]) -> Option<(NodeName, Self)> {
-        Some((store_owner(), decode_entries(bytes)?))
-    }
-
     fn encode_changes(_: &NodeName, changes: &Vec<SharedEntry>) -> Vec<u8> {
         let mut writer = Writer::from_buffer(vec![STORE_FORMAT]);
         write_shared_entries(&mut writer, changes.iter().cloned());
         writer.into_bytes()
-    }
-
-    fn decode_changes(bytes: &[u8]) -> Option<Vec<SharedEntry>> {
-        decode_entries(bytes)
-    }
-
-    fn apply(mut self, changes: impl Iterator<Item = Vec<SharedEntry>>) -> Self {
-        self.extend(changes.flatten());
-        self
     }
 }
 

@@ -1,25 +1,34 @@
 //! Reads the shared keys that releases up to 0.1.5 saved. Their files stay in place for a rollback.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use tidings_core::{SavedState, SharedRecord, SharedStore};
 
 use crate::disk::state_format::store_owner;
-use crate::disk::{Disk, FileSystem as _, LOCK_FILE, OsDirectory, STATE_SLOT_FILES};
+use crate::disk::{Disk, FileSystem as _, JOURNAL_FILE, LOCK_FILE, OsDirectory, STATE_SLOT_FILES};
 use crate::error::Error;
 
-/// The file whose time says when the new files last took in the old ones.
+/// The file that has the checksum of the old files, as the new ones have taken them in.
 const MIGRATION_MARKER: &str = "migrated";
 
 /// Returns whether an earlier release has used the `shared-` directory `dir`.
 pub(super) fn exist(dir: &Path) -> bool {
-    STATE_SLOT_FILES.into_iter().chain([LOCK_FILE, "journal"]).any(|file| dir.join(file).exists())
+    STATE_SLOT_FILES.into_iter().chain([LOCK_FILE, JOURNAL_FILE]).any(|file| dir.join(file).exists())
 }
 
-/// Records that the new files have all that the old ones have, if there are any.
-pub(super) fn mark_as_migrated(dir: &Path) -> io::Result<()> {
-    if exist(dir) { OsDirectory(dir.to_owned()).write(MIGRATION_MARKER, 0, b"\n") } else { Ok(()) }
+/// Returns a checksum of the old files, or `None` if there are none.
+pub(super) fn checksum(dir: &Path) -> Option<[u8; 4]> {
+    let mut hasher = crc32fast::Hasher::new();
+    for file in STATE_SLOT_FILES.into_iter().chain([JOURNAL_FILE]) {
+        hasher.update(&fs::read(dir.join(file)).unwrap_or_default());
+    }
+    exist(dir).then(|| hasher.finalize().to_be_bytes())
+}
+
+/// Records that the new files have all that was intact in the old ones with this `checksum`.
+pub(super) fn mark_as_migrated(dir: &Path, checksum: [u8; 4]) -> io::Result<()> {
+    OsDirectory(dir.to_owned()).write(MIGRATION_MARKER, 0, &checksum)
 }
 
 /// Returns whether the old files are outdated without the new ones.
@@ -27,12 +36,10 @@ pub(super) fn were_migrated(dir: &Path) -> bool {
     dir.join(MIGRATION_MARKER).exists()
 }
 
-/// Returns whether the old files were never migrated, or have been written since, as in a rollback. The first save
-/// of each run writes the slots.
+/// Returns whether the old files may have writes that the new ones lack, as they do after a rollback.
 pub(super) fn may_have_unmigrated_writes(dir: &Path) -> bool {
-    let written_at = |file| dir.join(file).metadata().ok().filter(|file| file.len() > 0)?.modified().ok();
-    written_at(MIGRATION_MARKER).is_none_or(|migrated_at| {
-        STATE_SLOT_FILES.into_iter().any(|slot| written_at(slot) > Some(migrated_at))
+    checksum(dir).is_some_and(|checksum| {
+        fs::read(dir.join(MIGRATION_MARKER)).ok().is_none_or(|marker| marker != checksum)
     })
 }
 
@@ -56,9 +63,7 @@ fn to_store(state: SavedState) -> SharedStore {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::path::PathBuf;
-    use std::time::{Duration, SystemTime};
 
     use tempfile::TempDir;
     use tidings_core::{Entry, Key, Value, Version};
@@ -110,44 +115,48 @@ mod tests {
 
     /// Returns whether a new node serves the key that 0.1.5 saved, and fails if it denies the key.
     async fn serves_old_key(data_dir: &TempDir) -> Result<bool, Error> {
-        match start(data_dir).await?.shared()?.reader()?.get("0") {
+        let node = start(data_dir).await?;
+        let result = node.shared()?.reader()?.get("0");
+        node.stop().await;
+        match result {
             Err(Error::Shared(SharedError::NotReady { .. })) => Ok(false),
             result => Ok(result?.map(|_| true).expect("the key is not denied")),
         }
     }
 
     #[tokio::test]
-    async fn damage_counts_unless_the_files_were_migrated_after_their_last_write() -> Result<(), Error> {
-        let [earlier, later] = [SystemTime::UNIX_EPOCH, SystemTime::now() + Duration::from_secs(3_600)];
-        for (has_migrated, written_at, is_served) in
-            [(false, earlier, false), (true, earlier, true), (true, later, false)]
-        {
+    async fn damage_counts_until_it_is_accepted_because_a_rollback_may_have_written() -> Result<(), Error> {
+        for (has_migrated, content) in [(false, "garbage"), (true, "garbage"), (true, "")] {
             let data_dir = TempDir::new().unwrap();
             let dir = save_as_previous_release(data_dir.path(), 1);
             if has_migrated {
                 migrate(&data_dir).await?;
             }
             for slot in STATE_SLOT_FILES {
-                fs::write(dir.join(slot), "garbage").unwrap();
-                fs::File::options()
-                    .write(true)
-                    .open(dir.join(slot))
-                    .unwrap()
-                    .set_modified(written_at)
-                    .unwrap();
+                fs::write(dir.join(slot), content).unwrap();
             }
-            assert_eq!(serves_old_key(&data_dir).await?, is_served);
+            assert!(!serves_old_key(&data_dir).await?);
+            if has_migrated {
+                fs::remove_file(dir.join("damaged")).unwrap();
+                assert!(serves_old_key(&data_dir).await?);
+            }
         }
         Ok(())
     }
 
     #[tokio::test]
     async fn old_files_do_not_stand_in_for_lost_new_ones() -> Result<(), Error> {
-        let data_dir = TempDir::new().unwrap();
-        let dir = save_as_previous_release(data_dir.path(), 1);
-        migrate(&data_dir).await?;
-        fs::remove_dir_all(dir.join("store")).unwrap();
-        assert!(!serves_old_key(&data_dir).await?);
+        for files in
+            [&["journal", "journal.count"][..], &["journal", "journal.count", "state-0", "state-1", "lock"]]
+        {
+            let data_dir = TempDir::new().unwrap();
+            let dir = save_as_previous_release(data_dir.path(), 1);
+            migrate(&data_dir).await?;
+            for file in files {
+                fs::remove_file(dir.join("store").join(file)).unwrap();
+            }
+            assert!(!serves_old_key(&data_dir).await?);
+        }
         Ok(())
     }
 }

@@ -7,13 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use tidings_core::{SharedRecord, SharedSave, SharedStore};
+use tidings_core::{SharedEntry, SharedRecord, SharedSave, SharedStore};
 
 use super::previous_files;
-use crate::disk::state_format::store_owner;
+use crate::disk::state_format::{SharedEntries, store_owner};
 use crate::disk::{
-    Disk, FileSystem as _, OsDirectory, SHARED_MAP_DIR_PREFIX as DIR_PREFIX, STORE_FILES_DIR, fsync,
-    permissions,
+    Disk, FileSystem as _, JOURNAL_FILE, OsDirectory, SHARED_MAP_DIR_PREFIX as DIR_PREFIX, STATE_SLOT_FILES,
+    STORE_FILES_DIR, fsync, permissions,
 };
 use crate::error::Error;
 
@@ -45,6 +45,8 @@ pub(crate) struct StoreFiles {
     pub(crate) remains: Option<SharedStore>,
     /// Whether the saved entries are only the remains of a damaged store.
     is_incomplete: bool,
+    /// The checksum of the previous release's files, as they were loaded.
+    previous_checksum: Option<[u8; 4]>,
     /// The number of saves that have begun.
     pub(crate) save_count: u64,
     /// What the operator should know about the files that were found at startup.
@@ -65,8 +67,16 @@ impl StoreFiles {
         let warnings: Vec<_> = warnings.collect();
         let own_map = if dir.exists() { SavedMap::Present } else { SavedMap::Absent };
         let saved_map = if warnings.is_empty() { own_map } else { SavedMap::OtherCluster };
-        let mut files =
-            Self { saved_map, dir, disk: None, remains: None, is_incomplete: false, save_count: 0, warnings };
+        let mut files = Self {
+            saved_map,
+            dir,
+            disk: None,
+            remains: None,
+            is_incomplete: false,
+            previous_checksum: None,
+            save_count: 0,
+            warnings,
+        };
         let opened = if files.dir.exists() { files.open() } else { Ok(Some(SharedStore::default())) };
         let store = opened.unwrap_or_else(|error| {
             files.remains = Some(SharedStore::default());
@@ -127,7 +137,7 @@ impl StoreFiles {
         disk.save(&store)?;
         // The store is saved, and the next full save repeats these steps if they fail.
         let _ = disk.release_unused_space(store.encoded_len());
-        let _ = previous_files::mark_as_migrated(&self.dir);
+        let _ = self.previous_checksum.map(|checksum| previous_files::mark_as_migrated(&self.dir, checksum));
         Ok(())
     }
 
@@ -143,20 +153,22 @@ impl StoreFiles {
     /// Opens the directory, and returns the store unless it is damaged. The remains are not used alone, because the
     /// node would deny the lost keys. They are saved again beside the marker, so that deleting it accepts the loss.
     fn open(&mut self) -> Result<Option<SharedStore>, Error> {
+        let lacks_journal = lacks_journal(&self.dir);
         let (disk, recovered) =
             Disk::<SharedStore>::open(&self.dir.join(STORE_FILES_DIR), &store_owner(), None)?;
         // The warning below names the right remedy.
         if !recovered.damage.is_state_missing() {
             recovered.damage.log();
         }
-        let mut is_damaged = is_marked_as_damaged(&self.dir) || recovered.has_lost_writes(&disk);
+        let mut is_damaged =
+            lacks_journal || is_marked_as_damaged(&self.dir) || recovered.has_lost_writes(&disk);
         is_damaged |= recovered.saved_state.is_none() && previous_files::were_migrated(&self.dir);
         let mut store = recovered.saved_state.unwrap_or_default();
         if previous_files::exist(&self.dir) {
-            let is_needed = previous_files::may_have_unmigrated_writes(&self.dir);
             let (previous, is_previous_damaged) = previous_files::recover(&self.dir)?;
             store.extend(previous.entries());
-            is_damaged |= is_previous_damaged && is_needed;
+            is_damaged |= is_previous_damaged && previous_files::may_have_unmigrated_writes(&self.dir);
+            self.previous_checksum = previous_files::checksum(&self.dir);
         }
         let store = if is_damaged {
             self.saved_map = SavedMap::Damaged;
@@ -199,29 +211,38 @@ pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
     Ok(store.records("").cloned().collect())
 }
 
-/// Returns the store of `cluster` in the data directory of another node, which may be running.
-pub(super) fn read_store_of_other_node(data_dir: &Path, cluster: &str) -> Result<SharedStore, Error> {
+/// Returns the entries of `cluster` in the data directory of another node, which may be running.
+pub(super) fn read_store_of_other_node(data_dir: &Path, cluster: &str) -> Result<Vec<SharedEntry>, Error> {
     let dir = map_dir(data_dir, cluster);
     inspect(&dir).map_err(|source| Error::DataDir { path: dir, source })
 }
 
-fn inspect(dir: &Path) -> io::Result<SharedStore> {
-    let mut store =
-        match Disk::<SharedStore>::inspect_completed_writes(&dir.join(STORE_FILES_DIR), store_owner())? {
-            None if previous_files::were_migrated(dir) => {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the files in `store` are missing"));
-            }
-            store => store.unwrap_or_default(),
-        };
+fn inspect<T: SharedEntries>(dir: &Path) -> io::Result<T> {
+    let mut store = match Disk::<T>::inspect_completed_writes(&dir.join(STORE_FILES_DIR), store_owner())? {
+        None if previous_files::were_migrated(dir) => {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the files in `store` are missing"));
+        }
+        _ if lacks_journal(dir) => {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the journal is missing"));
+        }
+        store => store.unwrap_or_default(),
+    };
     match previous_files::inspect(dir) {
         Ok(previous) => store.extend(previous.entries()),
-        Err(error) if previous_files::exist(dir) && previous_files::may_have_unmigrated_writes(dir) => {
+        Err(error) if previous_files::may_have_unmigrated_writes(dir) => {
             return Err(error);
         }
         Err(_) => {}
     }
     // The marker is written before the remains are saved, so it is checked after they are read.
     refuse_if_marked(dir).map(|()| store)
+}
+
+/// Returns whether the journal was deleted. It is created before the first save.
+fn lacks_journal(dir: &Path) -> bool {
+    let files = OsDirectory(dir.join(STORE_FILES_DIR));
+    files.is_missing(JOURNAL_FILE)
+        && STATE_SLOT_FILES.iter().any(|slot| files.len(slot).is_ok_and(|len| len > 0))
 }
 
 fn is_marked_as_damaged(dir: &Path) -> bool {

@@ -122,10 +122,11 @@ impl Readiness {
         if evidence.join_stage == JoinStage::Joining {
             return Completeness::Unknown;
         }
-        // A node of the previous release may have been left behind, so a holder that this node can pull from knows better.
-        let knows_better = |holder: &Peer| {
-            holder.is_neighbour
-                && (holder.header.is_ready_holder || holder.header.can_pull && !self.is_holder)
+        // A node of the previous release may have been left behind, so a holder that this node can pull from knows
+        // better, and so does one that says so.
+        let knows_better = |&Peer { header, is_neighbour, .. }: &Peer| {
+            header.has_outgrown_previous_release
+                || is_neighbour && (header.is_ready_holder || header.can_pull && !self.is_holder)
         };
         if self.has_whole_copy
             || evidence.has_previous_copy && !evidence.is_outgrown && !survey.holders().any(knows_better)

@@ -75,11 +75,13 @@ fn node_of_the_previous_release_neither_replaces_nor_blocks_a_larger_store() {
     let old = peer(Header { can_pull: false, ..header });
     let unready = peer(header);
     let ready = peer(Header { is_ready_holder: true, ..header });
+    let outgrown = peer(Header { has_outgrown_previous_release: true, ..ready.header });
     for (is_holder, live, has_previous_copy, is_outgrown, is_ready) in [
         (false, vec![old, ready], true, false, false),
         (false, vec![old, unready], true, false, false),
         (true, vec![old, ready], true, false, false),
         (true, vec![old, Peer { is_neighbour: false, ..ready }], true, false, true),
+        (false, vec![old, Peer { is_neighbour: false, ..outgrown }], true, false, false),
         (true, vec![old, unready], true, false, true),
         (true, vec![old, unready], true, true, false),
         (true, vec![old], false, false, false),

@@ -239,7 +239,7 @@ def measure_tidings(program: Path, directory: Path, names: list[str]) -> Times:
 
 
 def format_time(seconds: float) -> str:
-    return f"{1e6 * seconds:.3g} µs" if seconds < 0.000_999_5 else f"{1e3 * seconds:.3g} ms"
+    return f"{1e6 * seconds:.3g} µs" if seconds < 0.000_999_5 else f"{float(f'{1e3 * seconds:.3g}'):,g} ms"
 
 
 def main() -> None:

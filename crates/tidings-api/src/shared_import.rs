@@ -16,12 +16,16 @@ use crate::text_format::format_count;
 const MAX_LISTED_FAULTS: usize = 100;
 /// The number of characters of a name that an error shows.
 const MAX_SHOWN_NAME_LEN: usize = 256;
+/// More than any value takes in JSON. The parser copies a misplaced string into its error, at six times the size.
+const MAX_STRING_BYTES: usize = 8 * SharedRecord::MAX_VALUE_LEN;
 
 /// Why an import is refused.
 #[derive(Debug)]
 pub enum ImportError {
     /// The text has another form than an export.
-    Malformed(serde_json::Error),
+    Malformed(String),
+    /// A string in this line is far longer than any value.
+    HugeString { line: usize },
     /// The keys alone exceed the limits of a store.
     TooLarge(SharedError),
     /// Some keys cannot be written. Only the first faults are listed.
@@ -57,12 +61,34 @@ struct KeyList<T>(Collector, PhantomData<T>);
 
 /// Returns the keys in `text`, which is an export of Tidings or of Consul.
 pub fn parse(text: &str) -> Result<PackedKeys, ImportError> {
+    check_string_lengths(text)?;
     let collector = if text.trim_start().starts_with('[') {
         serde_json::from_str::<KeyList<ConsulEntry>>(text).map(|list| list.0)
     } else {
         serde_json::from_str::<SharedImportBody<KeyList<ImportedKeyBody>>>(text).map(|import| import.keys.0)
     };
-    collector.map_err(ImportError::Malformed)?.finish()
+    collector.map_err(|error| ImportError::Malformed(describe_without_content(&error)))?.finish()
+}
+
+fn check_string_lengths(text: &str) -> Result<(), ImportError> {
+    let is_unescaped =
+        |&at: &usize| text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
+    let mut quotes = text.match_indices('"').map(|(at, _)| at).filter(is_unescaped);
+    while let (Some(start), Some(end)) = (quotes.next(), quotes.next()) {
+        if end - start > MAX_STRING_BYTES {
+            return Err(ImportError::HugeString { line: text[..=start].lines().count() });
+        }
+    }
+    Ok(())
+}
+
+/// Leaves out the string that `error` may quote, which could be a secret.
+fn describe_without_content(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    match message.strip_prefix("invalid type: string").and_then(|rest| rest.rsplit_once(", expected ")) {
+        Some((_, expected)) => format!("found a string, expected {expected}"),
+        None => message.chars().take(MAX_SHOWN_NAME_LEN).collect(),
+    }
 }
 
 /// Refuses to prune `prefix` if that looks like an unset variable, a typing error or the wrong file.
@@ -172,7 +198,9 @@ impl ImportError {
                  `tidings shared set app.env - <app.env`"
             }
             Self::TooLarge(_) => "remove the keys that are no longer needed, and keep large data elsewhere",
-            Self::InvalidKeys { .. } => "correct or remove those keys, and split each value that is too long",
+            Self::InvalidKeys { .. } | Self::HugeString { .. } => {
+                "correct or remove those keys, and split each value that is too long"
+            }
             Self::NothingUnderPrefix(_) => {
                 "check the prefix and the file; to delete all those keys, run `tidings shared delete --prefix PREFIX`"
             }
@@ -185,6 +213,9 @@ impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(error) => write!(f, "it is not an export ({error})"),
+            Self::HugeString { line } => {
+                write!(f, "line {line} has a string of megabytes, but a value holds at most 512 KiB")
+            }
             Self::TooLarge(error) => error.fmt(f),
             Self::InvalidKeys { faults, count } => {
                 write!(f, "{} cannot be written: {}", format_count(*count, "key"), faults.join("; "))?;

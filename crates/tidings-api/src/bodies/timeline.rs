@@ -39,7 +39,7 @@ pub struct TimelineBody {
 pub struct SharedChangeBody {
     /// When the request was made, by its writer's clock.
     pub at: String,
-    /// The node that accepted the request. Absent for deletions that reached this agent after their writer was forgotten.
+    /// The node that accepted the request. Absent if this agent cannot tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<String>,
     /// The keys that were created, or got another value or other flags.

@@ -22,6 +22,9 @@ use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration};
 use crate::exec_handler;
 use crate::output::{self, Column, OutputFormat};
 
+/// How long it may take to export or import a full store, also over a slow link.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// The subcommands of `tidings shared`.
 #[derive(Debug, Subcommand)]
 pub enum SharedCommand {
@@ -140,8 +143,8 @@ impl PrefixArgs {
     }
 
     /// Returns the agent's response and the list in it, and prints its warnings.
-    fn fetch(&self) -> Result<(String, SharedListBody), CliError> {
-        let body = new_client(&self.client_args)?.get(&self.path())?;
+    fn fetch(&self, timeout: Duration) -> Result<(String, SharedListBody), CliError> {
+        let body = AgentClient::new(&self.client_args, timeout)?.get(&self.path())?;
         let list: SharedListBody = output::parse_response(&body)?;
         for warning in list.warning.iter().chain(list.hint.iter().filter(|_| list.unusable_map.is_none())) {
             print_warning(warning);
@@ -202,7 +205,7 @@ fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
 }
 
 fn export(args: &PrefixArgs) -> Result<(), CliError> {
-    let (body, list) = args.fetch()?;
+    let (body, list) = args.fetch(TRANSFER_TIMEOUT)?;
     if let Some(reason) = list.unusable_map {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
         return Err(CliError::new(ExitKind::Failed, format!("the export may lack keys: {reason}"), fix));
@@ -227,7 +230,7 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
 }
 
 fn list(args: &PrefixArgs) -> Result<(), CliError> {
-    let (body, SharedListBody { keys, unusable_map, .. }) = args.fetch()?;
+    let (body, SharedListBody { keys, unusable_map, .. }) = args.fetch(REQUEST_TIMEOUT)?;
     if let Some(reason) = unusable_map {
         print_warning(&reason);
     }

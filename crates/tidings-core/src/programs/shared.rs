@@ -120,7 +120,7 @@ impl Participant {
         Self {
             readiness: Readiness::new(!store.is_empty(), has_lost_map, now.moment + founder_wait),
             store,
-            merges: Merges::default(),
+            merges: Merges::new(now.wall),
             next_slice_at: None,
             is_compacting: false,
             // Compacting would rule out a rollback.

@@ -73,6 +73,12 @@ export function renderSharedKeys(app, matches) {
     isKnown && isStale && renderWarning("This list may be stale, because it cannot be refreshed."),
     error ? renderError(error) : warning && renderWarning(warning),
     renderEditor(app, "shared"),
+    (app.shared.next || app.shared.request?.start) &&
+      h(
+        "p",
+        { key: "paged", class: "muted" },
+        "The pages follow the alphabet, so 10 comes before 9. Sorting applies to each page.",
+      ),
     rows.length + folderRows.length > 0 &&
       renderTable(app, {
         id: TABLE_ID,

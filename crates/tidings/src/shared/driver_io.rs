@@ -63,6 +63,7 @@ impl SharedKeysIo {
             snapshots: self.snapshots.subscribe(),
             watchers: Arc::downgrade(&self.watchers),
             saved_map,
+            batch_turn: tokio::sync::Mutex::default(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::reader::SharedSnapshot;
 use super::store::SavedMap;
@@ -15,4 +15,6 @@ pub(crate) struct SharedLink {
     pub(crate) snapshots: watch::Receiver<SharedSnapshot>,
     pub(crate) watchers: Weak<SharedWatchers>,
     pub(crate) saved_map: SavedMap,
+    /// Held from the snapshot of a request for several keys until its submission, so that the next one sees its writes.
+    pub(crate) batch_turn: Mutex<()>,
 }

@@ -102,6 +102,7 @@ impl SharedKeys {
             };
             return self.node.run_in_driver(write).await;
         }
+        let _turn = self.node.shared_link()?.batch_turn.lock().await;
         let batch = self.build_in_background(request).await?;
         self.node.run_in_driver(move |driver, now| submit(driver, now, batch?)).await
     }
@@ -125,4 +126,23 @@ fn submit(driver: &mut Driver, now: Time, batch: SharedBatch) -> Result<Submitte
     let id = driver.core.submit_shared(now, &batch)?;
     let outcome = (!batch.is_empty()).then(|| driver.shared_keys.follow_write(id));
     Ok((batch, id, outcome))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::Network;
+    use crate::{Error, Node};
+
+    #[tokio::test]
+    async fn concurrent_requests_take_effect_one_after_the_other() -> Result<(), Error> {
+        let node = Node::builder("ann").network(&Network::new()).shared_keys(true).start().await?;
+        node.found().await?;
+        let shared = node.shared()?;
+        let keys =
+            |names: &[&str]| Vec::from_iter(names.iter().map(|name| ((*name).to_owned(), "1".into(), 0)));
+        shared.set_all(keys(&["route/a"])).await?;
+        tokio::try_join!(biased; shared.set_all(keys(&["route/a", "route/b"])), shared.delete_prefix("route/"))?;
+        assert_eq!(shared.list("route/").await?.records, []);
+        Ok(())
+    }
 }

@@ -290,7 +290,8 @@ fn real_consul_client_traefik_follows_1000_previews_and_never_serves_half_of_one
             });
         });
     }
-    assert_eq!(agents[0].get_json("/v1/status")["shared"]["keys"], 3 * LIVE_PREVIEWS + 1);
+    let names = consul_get(&agents[0], "kv/traefik/http/routers/?keys");
+    assert_eq!(names.as_array().unwrap().len(), 3 * LIVE_PREVIEWS);
 }
 
 #[test]
@@ -301,6 +302,9 @@ fn real_consul_export_of_100000_keys_is_imported_whole() {
         let value = format!("{index:08}{}", "/+Aa".repeat(164));
         json!({"KV": {"Verb": "set", "Key": format!("app/<{index}>/ü"), "Value": value, "Flags": u64::MAX - index}})
     };
+    wait_until("Consul has a leader", || {
+        http_request(consul.address, "GET /v1/kv/a HTTP/1.1", &["Host: a"], b"").status == 404
+    });
     // Consul takes 64 operations in a transaction.
     for first in (0..100_000).step_by(50) {
         let body = Value::from_iter((first..first + 50).map(operation)).to_string();

@@ -11,7 +11,7 @@ use tidings_api::bodies::shared_keys::{
 use tidings_api::error::CliError;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 
-use super::{SharedWriteArgs, finish_write, import_file};
+use super::{SharedWriteArgs, TRANSFER_TIMEOUT, finish_write, import_file};
 use crate::client::percent_encode;
 use crate::output;
 
@@ -39,7 +39,7 @@ pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) 
     let mut path = format!("/v1/shared?wait={}ms", write_args.wait.as_millis());
     path.extend(prune.as_ref().map(|prefix| format!("&prune={}", percent_encode(prefix))));
     path.extend(dry_run.then_some("&dry_run=true"));
-    let response = client.post_bytes(&path, &body)?;
+    let response = client.with_timeout(write_args.wait + TRANSFER_TIMEOUT).post_bytes(&path, &body)?;
     output::print_object(write_args.client_args.output_args.output, &response, |result| {
         Ok(describe(&result))
     })?;

@@ -25,7 +25,8 @@ pub struct SharedHistory {
 pub struct SharedChange {
     /// The time of the request by its writer's clock, but no later than its arrival.
     pub at: WallClock,
-    /// The node that accepted the request, or `None` for deletions that arrived only as compact tombstones.
+    /// The node that accepted the request, or `None` if its entries do not say. That holds for compact tombstones,
+    /// and for the unchanged keys of an import that has undone a concurrent write.
     pub writer: Option<String>,
     /// The keys that were created, or got another value or other flags.
     pub set: KeySummary,
@@ -39,15 +40,29 @@ pub(super) struct History {
     /// The changes of each millisecond.
     changes: BTreeMap<WallClock, Vec<SharedChange>>,
     len: usize,
+    started_at: WallClock,
     last_dropped_at: Option<WallClock>,
 }
 
 impl History {
-    /// Records that `entry` has changed the key `name`.
-    pub(super) fn record(&mut self, name: &str, entry: &SharedEntry, arrived_at: WallClock) {
-        let record = entry.record();
+    pub(super) fn new(started_at: WallClock) -> Self {
+        Self { started_at, ..Self::default() }
+    }
+
+    /// Records that `entry` has changed a key by replacing `previous`.
+    pub(super) fn record(
+        &mut self,
+        previous: Option<&SharedEntry>,
+        entry: &SharedEntry,
+        arrived_at: WallClock,
+    ) {
+        let live = entry.live_record().or_else(|| previous?.live_record());
+        let Some(name) = live.map(SharedRecord::name) else { return };
+        let record =
+            entry.record().filter(|record| !previous.is_some_and(|previous| is_restored(record, previous)));
         let at = record.map_or(WallClock(entry.stamp()), SharedRecord::written_at).min(arrived_at);
-        if Some(at) <= self.last_dropped_at {
+        // Of an earlier request, this node may see only a part.
+        if at < self.started_at || Some(at) <= self.last_dropped_at {
             return;
         }
         let writer = record.map(SharedRecord::writer);
@@ -76,19 +91,26 @@ impl History {
     }
 
     pub(super) fn snapshot(&self) -> SharedHistory {
-        let changes = self.changes.values().flat_map(|changes| attribute_compact_tombstones(changes.clone()));
+        let changes = self.changes.values().flat_map(|changes| attribute_anonymous(changes.clone()));
         SharedHistory { changes: changes.collect(), last_dropped_at: self.last_dropped_at }
     }
 }
 
-/// A large deletion is partly compacted before it spreads. The rest has the same time, and names the writer.
-fn attribute_compact_tombstones(mut changes: Vec<SharedChange>) -> Vec<SharedChange> {
+/// Returns whether `record` comes from an import that had not seen `previous`, and so took its value for unchanged.
+/// The record then names an earlier writer. A writer whose clock is merely behind adds one to the previous stamp.
+fn is_restored(record: &SharedRecord, previous: &SharedEntry) -> bool {
+    record.written_at().0 < previous.stamp().min(record.stamp())
+        && record.stamp() > previous.stamp().saturating_add(1)
+}
+
+/// Gives the entries that do not name their writer to the request with the same time, if there is just one.
+fn attribute_anonymous(mut changes: Vec<SharedChange>) -> Vec<SharedChange> {
     changes.sort_by(|one, other| one.writer.cmp(&other.writer));
-    if let [compact, named] = &mut changes[..]
-        && compact.writer.is_none()
-        && named.deleted.count > 0
+    if let [anonymous, named] = &mut changes[..]
+        && anonymous.writer.is_none()
     {
-        named.deleted.merge(&compact.deleted);
+        named.set.merge(&anonymous.set);
+        named.deleted.merge(&anonymous.deleted);
         changes.remove(0);
     }
     changes
@@ -103,7 +125,24 @@ mod tests {
 
     fn write(history: &mut History, name: &str, value: Option<&[u8]>, writer: &str, at: u64) {
         let record = SharedRecord::new(name, value, 0, &NodeName::new(writer).unwrap(), None, WallClock(at));
-        history.record(name, &record.into(), WallClock(10_000));
+        history.record(Some(&first_write(name).into()), &record.into(), WallClock(10_000));
+    }
+
+    fn first_write(name: &str) -> SharedRecord {
+        SharedRecord::new(name, Some(b"first"), 0, &NodeName::new("first").unwrap(), None, WallClock(0))
+    }
+
+    #[test]
+    fn import_that_undoes_a_write_is_not_blamed_on_the_first_writer() {
+        let mut history = History::default();
+        let bob = NodeName::new("bob").unwrap();
+        let concurrent = SharedRecord::new("a", Some(b""), 0, &bob, None, WallClock(20)).into();
+        let with_slow_clock = SharedRecord::new("a", Some(b"1"), 0, &bob, Some(20), WallClock(10));
+        for record in [with_slow_clock, first_write("a").restamped(WallClock(30))] {
+            history.record(Some(&concurrent), &record.into(), WallClock(40));
+        }
+        let origins = history.snapshot().changes.into_iter().map(|change| (change.at.0, change.writer));
+        assert_eq!(Vec::from_iter(origins), [(10, Some("bob".to_owned())), (30, None)]);
     }
 
     #[test]
@@ -115,7 +154,7 @@ mod tests {
         }
         for (name, stamp) in [("a/é2", 5), ("a/é5", 5), ("a/0", 5), ("b", 6)] {
             let tombstone = SharedEntry::Compact(CompactTombstone::new(NameHash::of(name), stamp));
-            history.record(name, &tombstone, WallClock(10_000));
+            history.record(Some(&first_write(name).into()), &tombstone, WallClock(10_000));
         }
         let changes = history.snapshot().changes;
         let origins = changes.iter().map(|change| (change.at.0, change.writer.as_deref()));

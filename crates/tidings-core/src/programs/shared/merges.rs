@@ -62,6 +62,10 @@ pub(super) enum Origin {
 }
 
 impl Merges {
+    pub(super) fn new(now: WallClock) -> Self {
+        Self { history: History::new(now), ..Self::default() }
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.queue.is_empty()
     }
@@ -144,15 +148,10 @@ impl Merges {
             merge.has_refused_entry = true;
             return;
         }
-        // A compact tombstone has no name, but the key that it deletes has.
-        let named = if entry.record().is_some() { Some(entry.clone()) } else { draft.entry(entry.hash()) };
-        let key_count = draft.usage().keys;
+        let previous = draft.entry(entry.hash());
         let outcome = draft.merge(entry, (!is_own).then_some(MERGE_LIMIT));
-        if outcome == MergeOutcome::Changed
-            && (entry.live_record().is_some() || draft.usage().keys < key_count)
-            && let Some(record) = named.as_ref().and_then(SharedEntry::record)
-        {
-            self.history.record(record.name(), entry, *merge.started_at.get_or_insert(now));
+        if outcome == MergeOutcome::Changed {
+            self.history.record(previous.as_ref(), entry, *merge.started_at.get_or_insert(now));
         }
         if outcome == MergeOutcome::NoRoom {
             self.has_overflowed = true;

@@ -24,8 +24,10 @@ fn timeline(agent: &Agent, count: usize) -> Vec<String> {
 
 #[test]
 fn team_previews_applies_traces_and_rolls_back_a_push() {
-    let (ann, bob) = start_pair(&[]);
-    let carl = Agent::start_with_seed("carl", &ann, &[]);
+    let ann = Agent::start("ann", &[]);
+    let [bob, carl] = ["bob", "carl"].map(|name| Agent::start_with_seed(name, &ann, &[]));
+    ann.wait_for_live_members(3);
+    ann.run_cli_ok(&["shared", "set", "first", "1"]);
     import(&ann, &file(&[("app/db", "db-1"), ("app/old", "1"), ("app/same", "1"), ("apple", "1")]), &[]);
     timeline(&bob, 2);
     let backup = bob.run_cli_ok(&["shared", "export", "app/"]);
@@ -66,6 +68,10 @@ fn team_previews_applies_traces_and_rolls_back_a_push() {
         assert_eq!(keys[2]["written_at"], untouched["written_at"]);
         assert!(keys[2]["stamp"].as_u64() > untouched["stamp"].as_u64());
     }
+    // A new agent could show only what is left of these requests.
+    let dan = Agent::start_with_seed("dan", &ann, &[]);
+    dan.run_cli_ok(&["wait", "--shared"]);
+    assert_eq!(timeline(&dan, 0), [""; 0]);
 }
 
 #[test]

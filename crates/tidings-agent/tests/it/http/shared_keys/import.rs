@@ -147,7 +147,7 @@ fn all_oversized_values_are_named() {
 
 /// Each store is at a limit, and JSON makes the most of its bytes.
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "takes minutes"]
 fn full_store_survives_an_export_and_an_import() {
     for (count, value_len) in [(131_072_u64, 506), (128, 524_282)] {
         let [source, target] = ["ann", "bob"].map(|name| Agent::start(name, &[]));
@@ -166,5 +166,16 @@ fn full_store_survives_an_export_and_an_import() {
         assert_eq!(import(&target, &backup, &["--wait", "5m"]).exit_code, Some(0));
         let restored = shared_import::parse(&target.run_cli_ok(&["shared", "export"])).unwrap();
         assert!(restored.iter().eq(shared_import::parse(&original).unwrap().iter()));
+    }
+}
+
+#[test]
+fn error_repeats_nothing_of_a_misplaced_string() {
+    let agent = Agent::start("ann", &[]);
+    let encoded_twice = json!(export(1, 0).replace("old", "hunter2")).to_string();
+    let huge = json!({"keys": "hunter2\"".repeat(600_000)}).to_string();
+    for (text, reason) in [(encoded_twice, "found a string"), (huge, "line 1 has a string of megabytes")] {
+        let body = agent.request("POST", "/v1/shared", text.as_bytes()).body;
+        assert!(body.contains(reason) && !body.contains("hunter2"), "{}", &body[..200]);
     }
 }

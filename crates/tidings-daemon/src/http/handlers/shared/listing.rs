@@ -4,9 +4,8 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::State;
-use axum::http::Uri;
+use axum::http::{Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -83,7 +82,10 @@ pub(crate) async fn list_shared_keys(
     let is_large = is_large_listing(params.items(&store).take(max_visited));
     let build = move || {
         params.fill(&mut body, &store);
-        (AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning))), Json(body)).into_response()
+        // This is faster than `Json`, which writes each token through `BufMut`.
+        let json = serde_json::to_vec(&body).expect("strings and numbers can be serialized");
+        let warning = AppendHeaders(warning.map(|warning| (WARNING_HEADER, warning)));
+        ([(header::CONTENT_TYPE, "application/json")], warning, json).into_response()
     };
     Ok(state.build_listing(is_large, build).await?)
 }

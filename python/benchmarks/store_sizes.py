@@ -212,7 +212,7 @@ def measure_python(directory: Path, seed: str) -> Times:
         }
     settings = json.dumps({"data_dir": str(directory), "listen": listen, "seeds": [seed], "key": key})
     starts = [float(subprocess.check_output([sys.executable, "-c", START_WORKER, settings])) for _ in range(5)]
-    return times | {"Python: import, start with a saved copy, and first read": statistics.median(starts)}
+    return times | {"Python: a host's first worker starts with a saved copy, and joins": statistics.median(starts)}
 
 
 def measure_tidings(program: Path, directory: Path, names: list[str]) -> Times:

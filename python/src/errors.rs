@@ -9,8 +9,7 @@ create_exception!(tidings, NotReady, Error, "The node does not have the cluster'
 create_exception!(tidings, Closed, Error, "The node or the stream has been closed.");
 create_exception!(tidings, PortInUse, Error, "Another process uses the node's port.");
 
-const FULL_STORE_ADVICE: &str = "store fewer and smaller values, and reuse the names of keys, because only copying \
-    the keys to a cluster with a new name frees deleted names";
+const FULL_STORE_ADVICE: &str = "delete keys that are no longer needed, or store large values elsewhere";
 
 /// Advice that replaces the library's, for each problem whose message contains the given words.
 const ADVICE: [(&str, &str); 10] = [

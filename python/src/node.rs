@@ -9,6 +9,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
+use tidings::internal::restore_key_files;
 use tidings::internal::shared::{SavedMap, saved_map};
 use tidings::membership::NodeDescription;
 use tidings::shared::SharedReader;
@@ -218,6 +219,10 @@ impl Node {
 
     fn has_key_mismatch(&self) -> PyResult<Future> {
         self.call(async |node| node.has_key_mismatch().await)
+    }
+
+    fn restore_key_files(&self) -> PyResult<Future> {
+        self.call(async |node| restore_key_files(&node).await)
     }
 
     fn merge_saved(&self, data_dir: PathBuf) -> PyResult<Future> {

@@ -116,7 +116,7 @@ def test_rotated_keys_outlast_a_deletion(agent, settings, new_node, directory, i
         wait_until(lambda: agent.workers() == {node.name})
         new_key = agent.rotate_key()
     running = new_node(**settings).start()
-    # The node has then just looked for deleted files, so it writes them again as late as possible.
+    # The node has then just looked for deleted files, so its next look is as far away as possible.
     [saved] = directory.glob("keyring-*")
     saved.unlink()
     wait_until(saved.exists)

@@ -215,11 +215,6 @@ class Directory:
             raise Error(f"{path} is damaged ({error}): stop the program, and delete that file") from None
         return key
 
-    def has_rotated_keys(self, key: str) -> bool:
-        """Returns whether the files exist that a start with `key` needs after a rotation."""
-        names = ["keyring-" + "-".join(_native.fingerprints(key)), "installation"]
-        return all((self.path / name).exists() for name in names)
-
     def is_generated_key(self, key: str) -> bool:
         return key.strip() == _read(self.path / "key").strip()
 

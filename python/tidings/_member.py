@@ -9,7 +9,6 @@ leaving, so that it finds all that they save.
 from __future__ import annotations
 
 import logging
-import math
 import os
 import re
 from collections.abc import Callable
@@ -28,8 +27,6 @@ SEARCH_SECONDS = 5.0
 POLL_SECONDS = 0.02
 # How long a starting node waits for a silent seed, while its process holds the start lock.
 _SEED_TIMEOUT_SECONDS = 1.0
-# The node writes deleted files again every five seconds, and may need a moment for that.
-_RESTORE_SECONDS = 7.0
 # The library's warnings about these assume that every seed is a node, and that a silent peer means a broken network.
 _REPLACED_WARNINGS = ("seed", "no other node is responding")
 
@@ -44,8 +41,6 @@ class Member:
         self._host_prefix = ""
         self._slot: Slot | None = None
         self._generated_key: str | None = None
-        # Until when to wait for the node to restore its rotated keys. It is infinite while their files exist.
-        self._keyring_due_at = 0.0
         self._has_joined = False
         self._seeds: list[str] = []
         self._damage: list[str] = []
@@ -85,7 +80,7 @@ class Member:
             return
         with suppress(OSError):
             self._directory.create()
-            if self._restore_own_files(node) and not self._awaits_keyring():
+            if self._restore_own_files(node):
                 self._restore_host_file(node)
         if not self._has_joined:
             return
@@ -108,8 +103,7 @@ class Member:
             # The node saves its keys again as it stops. A temporary `data_dir` that has been removed stays so.
             with suppress(Closed, OSError):
                 self._directory.create(parents=False)
-                while self._restore_own_files(node) and self._awaits_keyring():
-                    _sleep_briefly()
+                self._restore_own_files(node)
             self._slot.mark_as_leaving()
             if self._has_joined:
                 with suppress(OSError):
@@ -168,8 +162,6 @@ class Member:
             while self._slot.hold() and not self._slot.announce(node.address):
                 self._pause()
         self._has_joined = True
-        # This notes the files of an earlier rotation, before anything can delete them.
-        self._awaits_keyring()
         return node
 
     def _restore_own_files(self, node: _native.Node) -> bool:
@@ -189,22 +181,14 @@ class Member:
             self._directory.restore_key(self._generated_key)
         return True
 
-    def _awaits_keyring(self) -> bool:
-        """Returns whether rotated encryption keys were deleted, which only a running node can write again."""
-        if (key := self._settings.key or self._generated_key) and self._directory.has_rotated_keys(key):
-            self._keyring_due_at = math.inf
-            return False
-        # The file never comes back if the cluster has returned to its first keys, or if the disk is full.
-        self._keyring_due_at = min(self._keyring_due_at, now() + _RESTORE_SECONDS)
-        return now() < self._keyring_due_at
-
     def _restore_host_file(self, node: _native.Node) -> None:
-        """Newcomers wait for this file, so it comes back only once they cannot take the slot of a running process."""
+        """Newcomers wait for this file, so it comes back after the encryption keys and every running process's slot."""
         if self._directory.host_prefix() == self._host_prefix:
             return
         names = (name for name, _, is_live in wait(node.members()) if is_live)
         matches = (re.fullmatch(rf"{re.escape(self._host_prefix)}-(\d+)", name) for name in names)
         if all(self._directory.is_slot_taken(int(match[1])) for match in matches if match):
+            wait(node.restore_key_files())
             self._directory.restore_host(self._host_prefix)
 
     def _start_node(self, peers: dict[int, str]) -> _native.Node:

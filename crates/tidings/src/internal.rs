@@ -7,7 +7,7 @@ pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without
 pub use crate::disk::text::{MalformedText, decode_text};
 pub use crate::disk::{fsync, permissions, secret_file};
 pub use crate::encryption::installation::is_from_earlier_release;
-pub use crate::encryption::node_methods::reload_keys_and_check_peers;
+pub use crate::encryption::node_methods::{reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::administration::may_miss_running_member;
 pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
 pub use crate::services::drain::wait_for_write_propagation;

@@ -154,10 +154,7 @@ impl Driver {
             self.state_saver().on_state_saved(result);
             self.replies.complete_pending_writes(&self.core);
         }
-        if self.keyring_save_task.is_some() {
-            let result = join_task_if_running(&mut self.keyring_save_task).await;
-            self.keyring_manager().on_keys_saved(result);
-        }
+        self.finish_keyring_save().await;
         self.finish_peers_save().await;
         self.finish_file_restore().await;
         // A caller that dropped the node may be about to delete its data directory, so no new save is started
@@ -165,6 +162,8 @@ impl Driver {
         if !self.commands.is_closed() {
             self.restore_vanished_files();
             self.finish_file_restore().await;
+            self.keyring_manager().restore_shared_key_file();
+            self.finish_keyring_save().await;
             self.state_saver().save_peers();
             self.state_saver().compact_journal().await;
         }
@@ -222,6 +221,13 @@ impl Driver {
                 tracing::error!(%error, "cannot write the files again that were deleted from the data directory");
             }
             self.on_files_restored(result);
+        }
+    }
+
+    async fn finish_keyring_save(&mut self) {
+        while self.keyring_save_task.is_some() {
+            let result = join_task_if_running(&mut self.keyring_save_task).await;
+            self.keyring_manager().on_keys_saved(result);
         }
     }
 

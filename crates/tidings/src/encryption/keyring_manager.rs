@@ -272,15 +272,18 @@ impl KeyringManager<'_> {
         }
     }
 
-    /// Starts writing a shared key file again if it has been deleted, or if the last attempt has failed.
-    pub(crate) fn restore_shared_key_file(&mut self) {
-        let restore = self.encryptor.as_ref().and_then(Encryptor::restore_keys_job);
-        let (Some(restore), None) = (restore, &self.keyring_save_task) else { return };
-        if self.own_description.keys_unsaved {
-            self.save_keys();
-        } else {
-            *self.keyring_save_task = Some(tokio::task::spawn_blocking(restore));
+    /// Starts writing a shared key file again if it has been deleted, or if the last attempt has failed. Returns false
+    /// if another save is still running.
+    pub(crate) fn restore_shared_key_file(&mut self) -> bool {
+        if self.keyring_save_task.is_some() {
+            return false;
         }
+        match self.encryptor.as_ref().and_then(Encryptor::restore_keys_job) {
+            Some(_) if self.own_description.keys_unsaved => self.save_keys(),
+            Some(restore) => *self.keyring_save_task = Some(tokio::task::spawn_blocking(restore)),
+            None => {}
+        }
+        true
     }
 
     pub(crate) fn on_keys_saved(&mut self, result: io::Result<()>) {

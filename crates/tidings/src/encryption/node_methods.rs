@@ -235,3 +235,21 @@ pub async fn reload_keys_and_check_peers(
     }
     Ok((true, node.inspect_state(|view| view.key_lockout_warning()).await?))
 }
+
+/// Writes the files again that a start needs after a rotation, if they have been deleted. The node would do so within
+/// five seconds anyway, and it reports a failure among its warnings.
+pub async fn restore_key_files(node: &Node) -> Result<(), Error> {
+    node.update_installation(|installation| {
+        let _ = installation.restore();
+        Ok(())
+    })
+    .await?;
+    // A save that is already running may have written the file before its deletion.
+    while !node.run_in_driver(|driver, _| driver.keyring_manager().restore_shared_key_file()).await? {
+        node.runtime().sleep(KEY_SYNC_POLL_INTERVAL).await?;
+    }
+    while node.run_in_driver(|driver, _| driver.keyring_save_task.is_some()).await? {
+        node.runtime().sleep(KEY_SYNC_POLL_INTERVAL).await?;
+    }
+    Ok(())
+}

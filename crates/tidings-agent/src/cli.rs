@@ -38,7 +38,7 @@ pub(crate) mod escape_tip;
 pub(crate) mod habits;
 pub(crate) mod lookalike_tip;
 
-/// Cluster membership, failure detection, shared keys and service discovery over gossip.
+/// Service discovery, shared keys, messages and counters for a cluster of equal nodes, over gossip.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidings",

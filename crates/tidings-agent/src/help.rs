@@ -15,7 +15,7 @@ use crate::cli::Cli;
 use crate::shell_completion;
 
 /// The headings of `tidings --help`, each with the commands listed under it.
-const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 9] = [
     (
         "Cluster",
         &[
@@ -23,11 +23,13 @@ const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "restart",
         ],
     ),
-    ("Keys", &["get", "set", "delete", "state", "watch", "shared", "counter"]),
     ("Services", &["service", "services", "maintenance", "pick", "route"]),
-    ("Messages", &["topics", "publish", "subscribe", "query"]),
-    ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace", "cassandra"]),
+    ("Shared keys and counters", &["shared", "counter"]),
+    ("Messages", &["publish", "subscribe", "topics", "query"]),
+    ("Owned keys", &["get", "set", "delete", "state", "watch"]),
+    ("Troubleshooting", &["doctor", "why", "timeline", "views", "trace"]),
     ("Simulator", &["demo", "sim"]),
+    ("Other systems", &["cassandra"]),
     ("Shell", &["completions", "man"]),
 ];
 

@@ -16,8 +16,6 @@ pub(super) enum Goal {
     Worst(f64),
     /// For the median, as a multiple of the baseline's median.
     MedianRatio(f64),
-    /// For the median and the worst run, as multiples of the baseline's.
-    WorstRatio(f64),
 }
 
 /// One quantity, as measured in one trial.
@@ -73,7 +71,6 @@ impl Row {
             Goal::None => return None,
             Goal::Worst(limit) => worst <= limit,
             Goal::MedianRatio(ratio) => median <= ratio * baseline?.median,
-            Goal::WorstRatio(ratio) => median <= ratio * baseline?.median && worst <= ratio * baseline?.worst,
         };
         Some(is_within_limit && worst.is_finite())
     }
@@ -87,7 +84,7 @@ impl fmt::Display for Row {
         let goal = match *goal {
             Goal::None => String::new(),
             Goal::Worst(limit) => format!("{limit} {unit}"),
-            Goal::MedianRatio(ratio) | Goal::WorstRatio(ratio) => format!("{ratio:.2}x"),
+            Goal::MedianRatio(ratio) => format!("{ratio:.2}x"),
         };
         let verdict = self.meets_goal().map_or("", |is_met| if is_met { "met" } else { "MISSED" });
         let runs = self.measured.len();
@@ -158,7 +155,7 @@ mod tests {
         let measured = [Some(11.0), Some(20.0), Some(9.0)];
         assert_eq!(meets(Goal::MedianRatio(1.2), &measured, &[Some(10.0)]), Some(true));
         assert_eq!(meets(Goal::MedianRatio(1.0), &measured, &[Some(10.0)]), Some(false));
-        assert_eq!(meets(Goal::WorstRatio(1.2), &measured, &[Some(10.0)]), Some(false));
+        assert_eq!(meets(Goal::MedianRatio(1.2), &[Some(9.0), None, Some(9.0)], &[Some(10.0)]), Some(false));
         assert_eq!(meets(Goal::MedianRatio(1.2), &measured, &[]), None);
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn slow_joiner(cluster: &Cluster<'_>, state: SeedState) -> Result<Vec
     let seeds = cluster.start_seeds_with(state)?;
     OBSERVER_MACHINE.limit_bandwidth(Some(1_000))?;
     let secs = join_secs(&cluster.start_observer(&seeds)?, &seeds)?;
-    Ok(vec![Sample::new("ready", secs, "s", Goal::WorstRatio(1.2))])
+    Ok(vec![Sample::new("ready", secs, "s", Goal::MedianRatio(1.2))])
 }
 
 pub(super) fn join_bytes(cluster: &Cluster<'_>) -> Result<Vec<Sample>> {

@@ -196,7 +196,7 @@ fn possible_rejections(
 }
 
 /// Returns the times at which the crash watch must have reported a dead process of `owner`, which it does
-/// unless one of the exceptions in `docs/reference/delays.md` applies.
+/// unless one of the exceptions in `docs/reference/known-limits.md` applies.
 fn watched_crashes(model: &ClusterModel<'_>, observer: Node, owner: Node) -> TimeSet {
     let owner_times = &model.nodes[&owner];
     let observer_times = &model.nodes[&observer];

@@ -42,8 +42,25 @@ pub(crate) fn is_rust(language: &str) -> bool {
     language.split(',').next() == Some("rust")
 }
 
+/// Removes the indentation of the code blocks that are inside a list.
+fn dedent_code_blocks(markdown: &str) -> String {
+    let mut open_fence_indent = None;
+    let mut dedented = String::new();
+    for line in markdown.split_inclusive('\n') {
+        let fence_indent =
+            line.split_once("```").map(|(indent, _)| indent).filter(|text| text.trim().is_empty());
+        let indent = open_fence_indent.or(fence_indent).unwrap_or_default();
+        dedented.push_str(line.strip_prefix(indent).unwrap_or(line));
+        if fence_indent.is_some() {
+            open_fence_indent = open_fence_indent.xor(fence_indent);
+        }
+    }
+    dedented
+}
+
 /// Returns the examples of a Markdown page, in order.
 pub(crate) fn parse_examples(markdown: &str) -> Vec<DocCodeBlock> {
+    let markdown = dedent_code_blocks(markdown);
     let parts: Vec<_> = markdown.split("\n```").collect();
     let mut machines = vec![MACHINE_NAMES[0]];
     let parse_example = |prose_and_block: &[&str]| {

@@ -53,8 +53,14 @@ const IMPLICIT_SETUP_STEPS: &[(&str, &str, &[&str], &str)] = &[
     ("docs/draining.md", "", &["api-1"], REGISTER_WEB_SERVICE),
     ("docs/failure-detection.md", "", &MACHINE_NAMES, START_CLUSTER_AGENT),
     ("docs/failure-detection.md", "", &MACHINE_NAMES, WAIT_FOR_CLUSTER),
-    ("docs/faults.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/getting-started.md", "scp ", &["api-2", "api-3"], "cp ../api-1/keys ."),
+    // A reader takes longer to reach the other machine than the write does.
+    (
+        "docs/getting-started.md",
+        "tidings shared get",
+        &["api-2"],
+        "until tidings shared get flags/dark-mode; do :; done",
+    ),
     ("docs/health-checks.md", "", &["api-1"], START_SINGLE_AGENT),
     ("docs/health-checks.md", "", &["api-1"], START_WEB_SERVER),
     ("docs/how-gossip-works.md", "", &["api-1"], COPY_SCENARIOS),
@@ -330,9 +336,7 @@ page_tests! {
     counter_examples_work "docs/counters.md"
     dns_examples_work "docs/dns.md"
     draining_examples_work "docs/draining.md"
-    experiment_examples_work "docs/experiments.md"
     failure_detection_examples_work "docs/failure-detection.md"
-    fault_examples_work "docs/faults.md"
     getting_started_examples_work "docs/getting-started.md"
     gossip_introduction_examples_work "docs/how-gossip-works.md"
     health_check_examples_work "docs/health-checks.md"

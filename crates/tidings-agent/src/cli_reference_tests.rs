@@ -4,6 +4,7 @@
 //! `tidings` command in a console example must parse. Chinese pages must have the same structure as the
 //! English ones.
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -53,7 +54,15 @@ fn escape_table_cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ").replace('<', "&lt;")
 }
 
-fn write_argument_table(page: &mut String, args: &[&Arg]) {
+/// The link to the section that first describes an option, by the option's name and description.
+type DescribedOptions = HashMap<(String, String), String>;
+
+fn write_argument_table(
+    page: &mut String,
+    args: &[&Arg],
+    section_link: &str,
+    described: &mut DescribedOptions,
+) {
     if !args.is_empty() {
         page.push_str("\n| Argument or option | Default | Description |\n|---|---|---|\n");
     }
@@ -71,12 +80,24 @@ fn write_argument_table(page: &mut String, args: &[&Arg]) {
             }
         }
         let name = escape_table_cell(&format_argument(arg));
+        if !arg.is_positional() {
+            let link =
+                described.entry((name.clone(), description.clone())).or_insert(section_link.to_owned());
+            if link != section_link {
+                description = format!("See {link}");
+            }
+        }
         writeln!(page, "| `{name}` | {default_cell} | {} |", escape_table_cell(&description)).unwrap();
     }
 }
 
 /// Describes each subcommand of `parent`, which is invoked as `parent_path`, and then its own subcommands.
-fn write_subcommands(page: &mut String, parent: &Command, parent_path: &str) {
+fn write_subcommands(
+    page: &mut String,
+    parent: &Command,
+    parent_path: &str,
+    described: &mut DescribedOptions,
+) {
     for command in parent.get_subcommands().filter(|command| command.get_name() != "help") {
         let path = format!("{parent_path} {}", command.get_name());
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
@@ -92,8 +113,8 @@ fn write_subcommands(page: &mut String, parent: &Command, parent_path: &str) {
             args.retain(|arg| !is_client_flag(arg));
         }
         page.push('\n');
-        write_argument_table(page, &args);
-        write_subcommands(page, command, &path);
+        write_argument_table(page, &args, &format!("[`{path}`](#{})", path.replace(' ', "-")), described);
+        write_subcommands(page, command, &path, described);
     }
 }
 
@@ -108,11 +129,10 @@ fn command_reference_is_up_to_date() {
     root.build();
     let mut page = INTRODUCTION.to_owned();
     let members = root.find_subcommand("members").expect("the `members` command exists");
-    write_argument_table(
-        &mut page,
-        &Vec::from_iter(members.get_arguments().filter(|arg| is_client_flag(arg))),
-    );
-    write_subcommands(&mut page, &root, "tidings");
+    let client_args = Vec::from_iter(members.get_arguments().filter(|arg| is_client_flag(arg)));
+    let mut described = DescribedOptions::new();
+    write_argument_table(&mut page, &client_args, "[Client options](#client-options)", &mut described);
+    write_subcommands(&mut page, &root, "tidings", &mut described);
     expect_test::expect_file!["../../../docs/reference/commands.md"].assert_eq(&page);
 }
 

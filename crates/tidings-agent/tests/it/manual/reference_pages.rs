@@ -1,7 +1,7 @@
 //! Generates the reference pages on routes, errors and metrics from what a real agent serves, and checks that
 //! the pages in `docs/reference` are up to date.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
 
 use serde_json::Value;
@@ -27,15 +27,34 @@ fn entries(object: &Value) -> &serde_json::Map<String, Value> {
     object.as_object().expect("an object")
 }
 
-fn write_route(page: &mut String, method: &str, path: &str, operation: &Value) {
-    let summary = one_line(&operation["summary"]);
-    writeln!(page, "\n### `{} {path}`\n\n{summary}.", method.to_uppercase()).unwrap();
+/// `first_routes` has the route that first describes a parameter, by the parameter's name and description.
+fn write_route(
+    page: &mut String,
+    route: &str,
+    operation: &Value,
+    first_routes: &mut HashMap<String, String>,
+) {
+    writeln!(page, "\n### `{route}`\n\n{}.", one_line(&operation["summary"])).unwrap();
+    let mut items = Vec::new();
+    let mut names_by_first_route = BTreeMap::<_, Vec<_>>::new();
     let parameters = operation["parameters"].as_array().into_iter().flatten();
-    for (index, parameter) in parameters.filter(|parameter| parameter["in"] != "path").enumerate() {
+    for parameter in parameters.filter(|parameter| parameter["in"] != "path") {
         let name = one_line(&parameter["name"]);
-        let name = if parameter["in"] == "header" { format!("{name}:") } else { format!("?{name}=") };
-        let separator = if index == 0 { "\n" } else { "" };
-        writeln!(page, "{separator}- `{name}` {}", one_line(&parameter["description"])).unwrap();
+        let name = if parameter["in"] == "header" { format!("`{name}:`") } else { format!("`?{name}=`") };
+        let item = format!("{name} {}", one_line(&parameter["description"]));
+        let first_route = first_routes.entry(item.clone()).or_insert(route.to_owned());
+        if first_route == route {
+            items.push(item);
+        } else {
+            names_by_first_route.entry(first_route.clone()).or_default().push(name);
+        }
+    }
+    for (route, names) in names_by_first_route {
+        let anchor = route.to_lowercase().replace(['/', '{', '}'], "").replace(' ', "-");
+        items.push(format!("{} See [`{route}`](#{anchor}).", names.join(", ")));
+    }
+    if !items.is_empty() {
+        writeln!(page, "\n- {}", items.join("\n- ")).unwrap();
     }
 }
 
@@ -43,9 +62,15 @@ fn write_route(page: &mut String, method: &str, path: &str, operation: &Value) {
 fn route_reference_is_up_to_date() {
     let document = Agent::start("a", &[]).get_json("/openapi.json");
     let mut page = HTTP_INTRODUCTION.to_owned();
+    let mut first_routes = HashMap::new();
     for (path, operations) in entries(&document["paths"]) {
         for (method, operation) in entries(operations) {
-            write_route(&mut page, method, path, operation);
+            write_route(
+                &mut page,
+                &format!("{} {path}", method.to_uppercase()),
+                operation,
+                &mut first_routes,
+            );
         }
     }
     page.push_str(
@@ -83,7 +108,7 @@ fn metric_reference_is_up_to_date() {
     for (name, help) in tidings_daemon::cassandra::metrics::GAUGE_DESCRIPTIONS {
         writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge").unwrap();
     }
-    let comments = |kind: &str| -> std::collections::BTreeMap<&str, &str> {
+    let comments = |kind: &str| -> BTreeMap<&str, &str> {
         text.lines().filter_map(|line| line.strip_prefix(kind)?.split_once(' ')).collect()
     };
     let types = comments("# TYPE ");

@@ -231,7 +231,8 @@ fn secrets_of_checks_stay_on_their_machine() {
         [&server, &silent_server].map(|server| format!("http://{}/h?token=SECRET", server.address));
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("tidings.toml");
-    let checks = ["cmd:false -pSECRET", "cmd:WORD=SECRET false", &echoing_url, &silent_url];
+    let checks =
+        ["cmd:false -pSECRET", "cmd:WORD=SECRET no-such-program -pSECRET", &echoing_url, &silent_url];
     let services = checks.iter().enumerate().map(|(index, check)| {
         format!("[[service]]\nname = \"pay\"\naddress = \":8{index}\"\ncheck = {check:?}\n")
     });

@@ -50,8 +50,8 @@ impl SharedWarnings {
 
 fn incompleteness_warning(status: &SharedStatus) -> Option<String> {
     match &status.not_ready {
-        // The status has its own warnings about joining and about seeds.
-        Some(SharedError::NotJoined | SharedError::SilentSeeds { .. }) => None,
+        // The status has its own warning about joining.
+        Some(SharedError::NotJoined) => None,
         Some(error) => Some(format!("{error}: {}", suggest_fix(error)?)),
         None => (status.missing_copies > 0).then(|| {
             format!(

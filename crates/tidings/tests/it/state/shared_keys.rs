@@ -420,6 +420,9 @@ async fn default_cannot_replace_the_value_of_a_silent_seed() -> Result<(), Error
                 assert!(matches!(error, Error::Shared(SharedError::SilentSeeds { .. })), "{error}");
                 assert!(error.to_string().contains(&address), "{error}");
             }
+            let warnings = node.status().await?.warnings;
+            let is_explanation = |text: &String| text.contains("shared keys") && text.contains(&address);
+            assert!(warnings.iter().any(is_explanation), "{warnings:?}");
         }
         let first_read = async |node: &Node| {
             let mut watch = node.shared().unwrap().watch("db/");

@@ -11,6 +11,7 @@ use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
 use crate::diagnostics::status_builder::{DriverStateView, ISOLATION_WARNING};
+use crate::membership::last_member::SEED_SEARCH_ROUNDS;
 use crate::net::{address_argument, is_local_ip};
 use crate::seeds::ResolvedSeeds;
 
@@ -67,11 +68,20 @@ impl DriverStateView<'_> {
     /// This is false for a node that remembers other members from before a restart, even if it has no seeds.
     /// Such a node lacks those members' state until it meets them again, or they are all removed.
     pub(crate) fn is_first_node_of_cluster(&self) -> bool {
-        let is_first_node =
-            |seeds: &ResolvedSeeds| !self.stats.expects_other_nodes && self.all_seeds_resolve_to_self(seeds);
+        let is_first_node = |seeds: &ResolvedSeeds| {
+            !self.stats.expects_other_nodes
+                && self.all_seeds_resolve_to_self(seeds)
+                && !self.may_have_inherited_a_seed(seeds)
+        };
         self.stats.is_last_member
             || !self.stats.remembers_peers
                 && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
+    }
+
+    /// Returns whether a seed may be a floating address from another machine, whose cluster has yet to contact it.
+    fn may_have_inherited_a_seed(&self, seeds: &ResolvedSeeds) -> bool {
+        self.core.heartbeat() < SEED_SEARCH_ROUNDS
+            && seeds.seeds.iter().any(|(_, addresses)| !addresses.contains(&self.core.address()))
     }
 
     /// Returns whether every seed has resolved, and only to this node's own addresses.

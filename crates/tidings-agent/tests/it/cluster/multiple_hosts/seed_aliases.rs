@@ -66,6 +66,17 @@ fn floating_address_serves_as_the_only_seed_wherever_it_is() {
 
 #[test]
 #[ignore = "needs root and ip"]
+fn holder_of_a_floating_seed_waits_for_its_cluster_before_it_founds_one() {
+    let mut hosts = NamespacedHosts::on_one_switch("inherit", &["a", "b"]);
+    hosts.run_script("ip -n @a addr add 10.9.0.100/24 dev eth0 && ip -n @b addr add 10.9.0.101/24 dev eth0");
+    hosts.start_agent("a", &["--seed", "10.9.0.100", "--interval", "1h"]);
+    hosts.start_agent("b", &["--seed", "10.9.0.101", "--ready-alone-after", "1h"]);
+    assert!(hosts.run("b", &["wait", "--ready"]).status.success());
+    assert_eq!(hosts.run("a", &["wait", "--ready", "--timeout", "0s"]).status.code(), Some(4));
+}
+
+#[test]
+#[ignore = "needs root and ip"]
 fn own_second_address_does_not_decide_where_an_agent_listens() {
     let mut hosts = NamespacedHosts::on_one_switch("own", &["a", "b"]);
     hosts.run_script(

@@ -10,12 +10,14 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
 from harness import KEY, OTHER_KEY, PATIENCE, free_port, kill_group, start_group, wait_until
 
 import tidings
+from tidings._directory import Directory
 
 APPLICATION = """
 import os, pathlib, tidings
@@ -132,14 +134,33 @@ def test_closing_process_restores_a_removed_directory(new_node, directory):
     with new_node() as node:
         node.set("flag", "on")
         node.counters.increment("hits", 3600)
+        name = node.name
         delete(directory.parent, "*")
     node = new_node()
-    assert (node.get("flag"), node.counters.get("hits").value) == (b"on", 1)
+    assert (node.name, node.get("flag"), node.counters.get("hits").value) == (name, b"on", 1)
 
 
 def suspend(worker):
     worker.process.send_signal(signal.SIGSTOP)
     os.waitpid(worker.process.pid, os.WUNTRACED)
+
+
+def test_directory_that_is_removed_during_a_close_comes_back(new_worker, new_node, directory):
+    worker = new_worker()
+    worker.run("node.members()")
+    node = new_node()
+    node.set("flag", "on")
+    # The close waits for this peer to confirm the departure.
+    suspend(worker)
+    closer = threading.Thread(target=node.close)
+    closer.start()
+    files = Directory(directory)
+    wait_until(lambda: len(files.announced_addresses()) == 1)
+    directory.rename(directory.with_name("removed"))
+    closer.join()
+    worker.process.kill()
+    worker.process.wait()
+    assert new_node().get("flag") == b"on"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs locks on bytes of a directory")

@@ -18,7 +18,7 @@ from . import _native
 from ._directory import Directory, FileLock, Slot, unless_disk_is_full
 from ._native import Closed, NotReady, PortInUse
 from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
-from ._waiting import now, wait
+from ._waiting import now, wait, wait_and_repeat
 
 logger = logging.getLogger("tidings")
 
@@ -100,18 +100,14 @@ class Member:
         if self._slot is None:
             return
         if node := self._node:
-            # The node saves its keys again as it stops. A temporary `data_dir` that has been removed stays so.
-            with suppress(Closed, OSError):
-                self._directory.create(parents=False)
-                self._restore_own_files(node)
-            self._slot.mark_as_leaving()
+            self._restore_and_mark_as_leaving(node)
             if self._has_joined:
                 with suppress(OSError):
                     self._answer_starting_process()
             with suppress(Closed):
                 # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
                 wait(node.set_seeds([node.address]))
-                wait(node.leave())
+                wait_and_repeat(node.leave(), lambda: self._undo_deletion_while_leaving(node))
         self._slot.close()
 
     def load_counters(self) -> _native.Counters:
@@ -180,6 +176,23 @@ class Member:
         if self._generated_key:
             self._directory.restore_key(self._generated_key)
         return True
+
+    def _restore_and_mark_as_leaving(self, node: _native.Node) -> None:
+        """The node saves its keys again as it stops. A temporary `data_dir` that has been removed stays so."""
+        assert self._slot
+        is_own_directory = False
+        with suppress(Closed, OSError):
+            self._directory.create(parents=False)
+            is_own_directory = self._restore_own_files(node)
+        self._slot.mark_as_leaving()
+        if is_own_directory:
+            with suppress(Closed, OSError):
+                self._restore_host_file(node)
+
+    def _undo_deletion_while_leaving(self, node: _native.Node) -> None:
+        assert self._slot
+        if node.has_data_dir and not os.path.exists(self._directory.data_dir(self._slot.number)):
+            self._restore_and_mark_as_leaving(node)
 
     def _restore_host_file(self, node: _native.Node) -> None:
         """Newcomers wait for this file, so it comes back after the encryption keys and every running process's slot."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import select
 import time
+from collections.abc import Callable
 from typing import TypeVar
 
 from ._native import Future
@@ -27,16 +28,17 @@ def wait(future: Future[T], timeout: float = math.inf, message: str = "timed out
     deadline = now() + timeout
     try:
         while (result := future.poll()) is None:
-            if (descriptor := future.fileno()) is None:
-                time.sleep(min(_time_left(deadline, message), _POLL_SECONDS))
-                continue
-            # gevent replaces `select.poll`, possibly after this module was imported.
-            poller = select.poll()
-            poller.register(descriptor, select.POLLIN)
-            poller.poll(1000 * _time_left(deadline, message))
+            _sleep_on(future, _time_left(deadline, message))
         return result[0]
     finally:
         future.cancel()
+
+
+def wait_and_repeat(future: Future[T], action: Callable[[], None]) -> None:
+    """Waits for `future`, and calls `action` every few milliseconds until then."""
+    while future.poll() is None:
+        action()
+        _sleep_on(future, _POLL_SECONDS)
 
 
 async def wait_async(future: Future[T], timeout: float = math.inf, message: str = "timed out") -> T:
@@ -62,6 +64,17 @@ async def wait_async(future: Future[T], timeout: float = math.inf, message: str 
         return result[0]
     finally:
         future.cancel()
+
+
+def _sleep_on(future: Future[T], seconds: float) -> None:
+    """Sleeps for at most `seconds`, or until `future` should be polled again."""
+    if (descriptor := future.fileno()) is None:
+        time.sleep(min(seconds, _POLL_SECONDS))
+        return
+    # gevent replaces `select.poll`, possibly after this module was imported.
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    poller.poll(1000 * seconds)
 
 
 def _time_left(deadline: float, message: str) -> float:

@@ -50,7 +50,7 @@ pub(crate) const UNREACHABLE_SUM_LEN: usize = 4;
 
 /// The size of one digest entry fingerprint, in bytes.
 pub(crate) const FINGERPRINT_LEN: usize = 2;
-/// The maximum bytes of deltas in one stream frame or chunk. A peer that accepts no chunks may get more.
+/// The maximum bytes of deltas in one stream frame or chunk.
 pub(crate) const MAX_FRAME_BYTES: usize = 64 << 10;
 
 /// Returns the maximum size of the fingerprints section in bytes, or 0 for `None`.

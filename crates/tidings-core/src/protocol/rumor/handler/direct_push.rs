@@ -96,8 +96,7 @@ pub(crate) fn is_receipt_request(rumor: &Rumor) -> bool {
     rumor.wants_feedback && delta.introduction.is_none() && delta.span == DeltaSpan::After(delta.through)
 }
 
-/// Builds the request for a receipt of `push`. Its delta is empty, because releases before 0.1.5 would not respond
-/// to one with the last write if it overtook the push. They send an ASK for an empty one, which is a receipt too.
+/// Builds the request for a receipt of `push`, which the receiver recognises by its empty delta.
 fn receipt_request(push: &Delta) -> Rumor {
     let delta =
         Delta { introduction: None, span: DeltaSpan::After(push.through), entries: Vec::new(), ..*push };

@@ -245,6 +245,11 @@ impl Driver {
         self
     }
 
+    pub(crate) fn with_previous_run(mut self, has_run_before: bool) -> Self {
+        self.stats.has_run_before = has_run_before;
+        self
+    }
+
     /// Sets the node's address, together with how that address was chosen.
     pub(crate) fn with_local_address(mut self, local_address: LocalAddressState) -> Self {
         self.local_address = local_address;

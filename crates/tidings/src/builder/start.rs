@@ -169,6 +169,7 @@ impl Builder {
             .with_installation(installation)
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
+            .with_previous_run(has_intact_state)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
             .with_request_handler(self.request_handler)

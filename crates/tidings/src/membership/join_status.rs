@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use tidings_core::Heartbeat;
 use tidings_services::NodeDescription;
 use tokio::time::Instant;
 
 use crate::diagnostics::status_builder::{DriverStateView, ISOLATION_WARNING};
-use crate::membership::last_member::SEED_SEARCH_ROUNDS;
 use crate::net::{address_argument, is_local_ip};
 use crate::seeds::ResolvedSeeds;
 
@@ -21,6 +21,9 @@ const SEED_ANSWER_TIMEOUT_ROUNDS: u32 = 60;
 /// The number of gossip rounds that a seed may go without answering before the status warns, while this node
 /// knows no other live node. The limit is lower then, because the node contacts only its seeds.
 const SEED_ANSWER_TIMEOUT_ROUNDS_WHEN_ALONE: u32 = 10;
+/// The round until which the new holder of a floating seed waits for a cluster. The members contact a seed at random,
+/// which can take them ten rounds.
+const INHERITED_SEED_ROUNDS: Heartbeat = Heartbeat(30);
 /// How often the warning that seeds do not answer is repeated in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -80,7 +83,8 @@ impl DriverStateView<'_> {
 
     /// Returns whether a seed may be a floating address from another machine, whose cluster has yet to contact it.
     fn may_have_inherited_a_seed(&self, seeds: &ResolvedSeeds) -> bool {
-        self.core.heartbeat() < SEED_SEARCH_ROUNDS
+        !self.stats.has_run_before
+            && self.core.heartbeat() < INHERITED_SEED_ROUNDS
             && seeds.seeds.iter().any(|(_, addresses)| !addresses.contains(&self.core.address()))
     }
 

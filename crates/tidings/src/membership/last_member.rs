@@ -10,9 +10,9 @@ use tidings_core::{Heartbeat, Member, MemberState};
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::driver::Driver;
 
-/// The round until which a node that expects no answer from its seeds still waits for a cluster. This is as long as
+/// The round until which a restarted node waits for seeds that were gone, in case one has returned. This is as long as
 /// the default search for a joined node (J4).
-pub(super) const SEED_SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
+const SEED_SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
 
 impl Driver {
     /// Handles the removal of the member at `address`, or of a missing member, whose address is unknown.

@@ -70,9 +70,17 @@ fn holder_of_a_floating_seed_waits_for_its_cluster_before_it_founds_one() {
     let mut hosts = NamespacedHosts::on_one_switch("inherit", &["a", "b"]);
     hosts.run_script("ip -n @a addr add 10.9.0.100/24 dev eth0 && ip -n @b addr add 10.9.0.101/24 dev eth0");
     hosts.start_agent("a", &["--seed", "10.9.0.100", "--interval", "1h"]);
-    hosts.start_agent("b", &["--seed", "10.9.0.101", "--ready-alone-after", "1h"]);
+    let dir = tempfile::tempdir().unwrap();
+    let flags =
+        ["--seed", "10.9.0.101", "--ready-alone-after", "1h", "--data-dir", dir.path().to_str().unwrap()];
+    hosts.start_agent("b", &[&flags[..], &["--interval", "50ms"]].concat());
     assert!(hosts.run("b", &["wait", "--ready"]).status.success());
     assert_eq!(hosts.run("a", &["wait", "--ready", "--timeout", "0s"]).status.code(), Some(4));
+
+    // A founder that has kept its data does not wait again.
+    assert!(hosts.run("b", &["leave"]).status.success());
+    hosts.start_agent("b", &[&flags[..], &["--interval", "1h", "--wait-for-name", "1m"]].concat());
+    assert!(hosts.run("b", &["wait", "--ready"]).status.success());
 }
 
 #[test]

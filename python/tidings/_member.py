@@ -191,8 +191,11 @@ class Member:
 
     def _undo_deletion_while_leaving(self, node: _native.Node) -> None:
         assert self._slot
-        if node.has_data_dir and not os.path.exists(self._directory.data_dir(self._slot.number)):
-            self._restore_and_mark_as_leaving(node)
+        with suppress(OSError):
+            lacks_data_dir = node.has_data_dir and not self._directory.data_dir(self._slot.number).exists()
+            # The host's file comes back last, and only once the other processes have restored theirs.
+            if lacks_data_dir or not self._directory.host_prefix():
+                self._restore_and_mark_as_leaving(node)
 
     def _restore_host_file(self, node: _native.Node) -> None:
         """Newcomers wait for this file, so it comes back after the encryption keys and every running process's slot."""

@@ -30,7 +30,9 @@ pub fn fuzz_state(bytes: &[u8]) -> bool {
     let content = format::decode_checksummed_file(&file).expect("the checksum was just added");
     let peers = format::decode_peer_addresses(content);
     if let Some(peers) = &peers {
-        assert_eq!(format::encode_peer_addresses(peers), content, "the peer list does not round-trip");
+        // The bytes may differ, because an IPv4-mapped IPv6 address is decoded as IPv4.
+        let decoded = format::decode_peer_addresses(&format::encode_peer_addresses(peers));
+        assert_eq!(decoded.as_ref(), Some(peers), "the peer list does not round-trip");
     }
     if let Some((sequence, records)) = format::decode_record_count(content) {
         assert_eq!(

@@ -20,7 +20,8 @@ GUNICORN = "gunicorn trial_app:wsgi --config hooks.py --bind unix:http --max-req
 SERVERS = {
     "gunicorn": GUNICORN,
     "preload": GUNICORN + " --preload",
-    "gevent": GUNICORN + " --worker-class gevent",
+    # A gevent worker misses a SIGTERM that arrives as it boots, and its master then waits for the whole timeout.
+    "gevent": GUNICORN + " --worker-class gevent --graceful-timeout 10",
     "uvicorn": "uvicorn trial_app:asgi --uds http --limit-max-requests 50 --no-access-log",
 }
 # A write or a message may take this many seconds to reach a worker.

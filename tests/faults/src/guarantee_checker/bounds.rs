@@ -20,8 +20,6 @@ pub(super) const PUSH_SECS: f64 = GOSSIP_INTERVAL_SECS;
 const PARTNER_CHOICE_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS;
 /// For a node to catch up if a fault may have swallowed the push, or after contact is restored (guarantee 2).
 pub(super) const REPAIR_SECS: f64 = 3.0 * GOSSIP_INTERVAL_SECS + PARTNER_CHOICE_SECS;
-/// For a resumed subscription to conclude which publishers it cannot account for (`docs/protocol/messages.md`).
-pub(super) const RESUMPTION_SECS: f64 = 12.0 * GOSSIP_INTERVAL_SECS;
 /// For a change to cross a link that drops packets. This is promise L1 of `PROTOCOL.md` for five nodes.
 pub(super) const LOSSY_REPAIR_SECS: f64 = 15.0 * GOSSIP_INTERVAL_SECS;
 /// For a change of health to cross a slow link, whatever the backlog (guarantee 1). Each of two round trips

@@ -2,7 +2,7 @@
 //! how many messages it missed.
 
 use super::Rule::OrderedMessageDelivery;
-use super::bounds::{PUSH_SECS, RESUMPTION_SECS};
+use super::bounds::PUSH_SECS;
 use super::cluster_model::ClusterModel;
 use super::findings::Explanation;
 use super::{CheckResults, Violation};
@@ -103,17 +103,6 @@ impl SubscriptionChecker<'_> {
             || self.publications[next_expected..message_number].iter().any(may_have_expired)
     }
 
-    /// Returns whether `gaps` may be about another publisher, which was forgotten around a restart of the subscriber's
-    /// agent. An agent reports a gap in its own name if it cannot tell whose messages may be missing.
-    fn may_concern_another_publisher(&self, gaps: &[Option<usize>], time: ElapsedSecs) -> bool {
-        let recently = Span { start: time - RESUMPTION_SECS, end: time };
-        let is_forgettable = |host| self.model.path(self.subscriber, host).forgettable.overlaps(recently);
-        self.subscriber == self.publisher
-            && gaps == [None]
-            && !self.model.nodes[&self.subscriber].running.covers(recently)
-            && HOSTS.into_iter().filter(|host| *host != self.subscriber).any(is_forgettable)
-    }
-
     /// Checks one message delivery, and returns a description of the error, or `None` if the delivery is
     /// correct.
     ///
@@ -142,9 +131,8 @@ impl SubscriptionChecker<'_> {
             skipped.iter().filter(|publication| publication.outcome == RequestOutcome::Acknowledged).count();
         let max_missed =
             skipped.iter().filter(|publication| publication.outcome != RequestOutcome::Refused).count();
-        let has_unjustified_gap = !gaps.is_empty()
-            && !self.is_gap_justified(next_expected, message_number, time)
-            && !self.may_concern_another_publisher(gaps, time);
+        let has_unjustified_gap =
+            !gaps.is_empty() && !self.is_gap_justified(next_expected, message_number, time);
         let reported_missed: Option<usize> = gaps.iter().copied().sum();
         let is_count_plausible =
             reported_missed.is_none_or(|missed| (min_missed..=max_missed).contains(&missed));

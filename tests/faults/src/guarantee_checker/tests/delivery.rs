@@ -101,23 +101,3 @@ fn a_gap_needs_an_expired_message_or_a_restarted_publisher() {
     assert!(!accepts_deliveries(&long_paused, &uncounted_gap));
     assert!(accepts_deliveries(&long_paused.with(ShortRetention, since(NOW)), &uncounted_gap));
 }
-
-#[test]
-fn a_restarted_agent_may_report_a_gap_in_its_own_name_for_a_forgotten_publisher() {
-    let accepts_gap = |scenario: &Scenario| {
-        let mut history = scenario.history();
-        let publication = |secs_ago| Publication { time: Span::at(NOW - secs_ago), outcome: Acknowledged };
-        history.publications.insert(OBSERVER, [0.2, 0.1].map(publication).into());
-        history
-            .deliveries
-            .insert((OBSERVER, OBSERVER), vec![(NOW, Message(0)), (NOW, Gap(None)), (NOW, Message(1))]);
-        for host in HOSTS.into_iter().filter(|host| *host != OBSERVER) {
-            history.deliveries.insert((host, OBSERVER), vec![(NOW, Message(0)), (NOW, Message(1))]);
-        }
-        judge(&history) == Accepted
-    };
-    let forgotten = || Scenario::new().down(OWNER, ago(80.0, 1.0)).with(ShortRetention, since(NOW));
-    assert!(accepts_gap(&forgotten().down(OBSERVER, ago(15.0, 1.0))));
-    assert!(!accepts_gap(&forgotten().down(OBSERVER, ago(30.0, 20.0))));
-    assert!(!accepts_gap(&Scenario::new().down(OBSERVER, ago(15.0, 1.0))));
-}

@@ -506,9 +506,85 @@ fn new_node_reports_a_gap_for_an_omitted_publisher_that_returned_and_crashed() {
         let cid = cluster.network.nodes.iter().position(|node| node.name().as_str() == "cid").unwrap();
         cluster.resume(cid, &position);
         cluster.run(15_000);
-        assert_eq!(cluster.take_received(), ["cid-?"], "{is_removed} {has_disk} {starts_early}");
+        cluster.received.sort();
+        // A new node without a disk cannot rule out that it is an omitted publisher itself.
+        let expected = &["cid-?", "durable-?"][usize::from(starts_early)..];
+        assert_eq!(cluster.take_received(), expected, "{is_removed} {has_disk} {starts_early}");
         cluster.assert_moves_quietly(ANN);
     }
+}
+
+/// Returns a position that omits `durable` as a departed member. That node has been forgotten since, and the only
+/// trace of it at `cid`, which joined in between, is its death certificate.
+fn position_without_a_stranger() -> (Cluster, Vec<u8>) {
+    let mut cluster = Cluster::new();
+    cluster.run_durable_job("first");
+    for index in 0..6 {
+        cluster.run_job(&format!("job-{index}"));
+    }
+    cluster.run(3 * RETENTION_MILLIS);
+    assert_eq!(cluster.take_received().len(), 7);
+    cluster.start("cid");
+    let cid = cluster.network.nodes.pop().unwrap();
+    cluster.run(1_000);
+    let position = cluster.disconnect();
+    cluster.remove("durable");
+    cluster.run(3_000);
+    cluster.network.nodes.push(cid);
+    cluster.run(3_000);
+    (cluster, position)
+}
+
+#[test]
+fn gap_for_an_omitted_publisher_that_was_forgotten_since_names_only_that_publisher() {
+    for resumes_twice in [false, true] {
+        let (mut cluster, position) = position_without_a_stranger();
+        cluster.resume(2, &position);
+        if resumes_twice {
+            let position = cluster.disconnect();
+            cluster.resume(2, &position);
+        }
+        cluster.run(15_000);
+        assert_eq!(cluster.take_received(), ["durable-?"], "{resumes_twice}");
+    }
+}
+
+#[test]
+fn messages_that_were_read_are_not_counted_as_missed_when_their_publisher_returns() {
+    let (mut cluster, position) = position_without_a_stranger();
+    cluster.resume(2, &position);
+    cluster.run(15_000);
+    cluster.take_received();
+    cluster.run_durable_job("second");
+    assert_eq!(cluster.take_received(), ["durable-?", "second"]);
+}
+
+#[test]
+fn node_that_has_never_heard_of_an_omitted_publisher_reports_a_gap_in_its_own_name() {
+    let mut cluster = Cluster::new();
+    let bob = cluster.network.nodes.remove(BOB);
+    for index in 0..7 {
+        cluster.run_job(&format!("job-{index}"));
+    }
+    cluster.take_received();
+    let position = cluster.disconnect();
+    cluster.network.nodes[ANN] = bob;
+    cluster.resume(0, &position);
+    cluster.run(15_000);
+    assert_eq!(cluster.take_received(), ["bob-?"]);
+}
+
+#[test]
+fn node_that_cannot_join_delivers_its_own_messages() {
+    let mut cluster = Cluster::after_jobs(7);
+    let position = cluster.disconnect();
+    cluster.run(1_000);
+    cluster.network.nodes.clear();
+    cluster.start("cid");
+    cluster.resume(0, &position);
+    cluster.run(15_000);
+    cluster.publish("own");
+    assert_eq!(cluster.take_received(), ["own"]);
 }
 
 #[test]

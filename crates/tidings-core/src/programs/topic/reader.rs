@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::cursor::{DeliveryCursor, TopicCursor};
 use super::departures::PublisherView;
-use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic};
+use super::{CleanShutdownHistory, Publication, PublicationEntry, SequenceRange, Topic, numbering};
 use crate::state::replica::Replica;
 use crate::types::key_value::{Entry, Key};
 use crate::types::node_name::{NodeId, NodeName};
@@ -42,7 +42,7 @@ pub struct Gap {
     pub node: NodeName,
     /// The number of missed messages. `None` if the number is unknown, in which case it may be zero.
     pub missed: Option<u64>,
-    /// `None` if the gap is about publishers that no node remembers.
+    /// `None` if the gap is about messages whose numbers no node remembers.
     pub(crate) cursor: Option<DeliveryCursor>,
 }
 
@@ -77,8 +77,8 @@ pub struct TopicReader {
     /// When the position was taken, if it is so old that publishers may have come and gone without a trace, and
     /// the gap for them is still to be reported.
     outdated_position_at: Option<WallClock>,
-    /// Whether the gap for an omitted publisher that may have returned unnoticed is still to be reported.
-    is_return_gap_due: bool,
+    /// Whether the gap for an omitted publisher that this node has never heard of is still to be reported.
+    is_unknown_publisher_gap_due: bool,
     /// When to compare the cursors with the death certificates again.
     next_review_at: Moment,
     /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
@@ -125,7 +125,7 @@ impl TopicReader {
             forgotten_since: now.moment,
             unseen_since: now.moment,
             outdated_position_at: None,
-            is_return_gap_due: false,
+            is_unknown_publisher_gap_due: false,
             next_review_at: now.moment,
             revision: 0,
         }
@@ -235,6 +235,10 @@ impl TopicReader {
             cursor,
             is_first_read: is_unread,
             has_dropped_early: is_unread && has_dropped_early(replica),
+            is_place_unknown: cursor.range_start_seq == 0
+                && cursor.is_gap_reported
+                && range
+                    .is_some_and(|range| numbering::latest_generation_of(range.first) <= cursor.generation),
             clean_shutdowns: CleanShutdownHistory::from_replica(replica),
             read_through: self.unrestored.as_ref().map(Unrestored::read_through),
             now,
@@ -305,6 +309,9 @@ struct DeliveryCollector<'a> {
     is_first_read: bool,
     /// Whether the publisher has dropped messages within their retention time. Only set on the first read.
     has_dropped_early: bool,
+    /// Whether a forgotten publisher has returned with a range in which the reader has no place. Skipped messages
+    /// cannot be counted then, because the reader may have read some of them before it resumed.
+    is_place_unknown: bool,
     /// The publisher's earlier incarnations that shut down cleanly.
     clean_shutdowns: CleanShutdownHistory,
     /// See [`Unrestored::read_through`].
@@ -435,7 +442,7 @@ impl DeliveryCollector<'_> {
         if missed > 0 {
             self.cursor.last_read_seq += missed;
             self.cursor.is_gap_reported = false;
-            self.push_gap(Some(missed));
+            self.push_gap((!self.is_place_unknown).then_some(missed));
         }
     }
 

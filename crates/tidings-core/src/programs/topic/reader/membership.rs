@@ -46,7 +46,8 @@ impl TopicReader {
             let stored = view.cluster.death_certificates().get(id);
             stored.and_then(|stored| self.read_forgotten(&stored.certificate, view)).into_iter().collect()
         };
-        if self.outdated_position_at.take().is_some() | std::mem::take(&mut self.is_return_gap_due) {
+        if self.outdated_position_at.take().is_some() | std::mem::take(&mut self.is_unknown_publisher_gap_due)
+        {
             let node = view.cluster.own_endpoint().name().clone();
             deliveries.insert(0, Delivery::Gap(Gap { node, missed: None, cursor: None }));
         }
@@ -71,6 +72,15 @@ impl TopicReader {
             }
             self.set_cursor(id, cursor);
             gap = Some(unknown_size_gap(endpoint.name(), cursor));
+        } else if self.has_unreported_return(id, endpoint, view)
+            && let Some(unrestored) = &mut self.unrestored
+        {
+            if unrestored.defer(id, view.now.moment) {
+                return Vec::new();
+            }
+            unrestored.on_return_reported(id);
+            // A cursor would stay in the position, although the member may never publish on this topic.
+            gap = Some(Delivery::Gap(Gap { node: endpoint.name().clone(), missed: None, cursor: None }));
         }
         let is_own = id == view.cluster.local_id();
         let mut deliveries = self.read_replica(endpoint.name(), endpoint.replica(), view.now, is_own);
@@ -185,7 +195,13 @@ impl TopicReader {
                 end.at >= self.forgotten_since
             }
             // The node may have published anything until it was forgotten. Nothing else says when it ended.
-            (None, None) if remains.is_none() && certificate.entered >= self.unseen_since => true,
+            (None, None) if remains.is_none() && certificate.entered >= self.unseen_since => {
+                // It may also be an omitted publisher, which must not get a cursor while a checksum covers it.
+                if self.defer(id, view) {
+                    return None;
+                }
+                true
+            }
             (None, None) => return None,
         };
         let mut cursor = known.unwrap_or_default();

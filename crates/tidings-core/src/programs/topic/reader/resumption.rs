@@ -14,6 +14,8 @@ use crate::programs::topic::cursor::TopicCursor;
 use crate::programs::topic::departures::{PublisherEnd, PublisherView};
 use crate::programs::topic::position::{MAX_CURSORS, OmittedCursors, Position, fingerprint};
 use crate::programs::topic::{SequenceRange, Topic, numbering};
+use crate::state::cluster::endpoint_state::EndpointState;
+use crate::types::death_certificate::DeathCertificate;
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, Time, WallClock, saturating_millis};
 use crate::wire::WireError;
@@ -36,6 +38,8 @@ pub(super) struct Unrestored {
     deferred: BTreeSet<NodeId>,
     /// The deferred publishers for which the wait is over.
     overdue: BTreeSet<NodeId>,
+    /// The members that may have returned unnoticed when the wait ended, until their gaps are reported.
+    returned: BTreeSet<NodeId>,
 }
 
 impl Unrestored {
@@ -61,6 +65,10 @@ impl Unrestored {
             self.next_attempt_at = now;
         }
         true
+    }
+
+    pub(super) fn on_return_reported(&mut self, id: NodeId) {
+        self.returned.remove(&id);
     }
 
     /// Returns what the next position must say about these cursors. After the wait, the checksums are useless,
@@ -182,6 +190,7 @@ impl TopicReader {
                 expires_at: now.moment + 2 * retention,
                 deferred: BTreeSet::new(),
                 overdue: BTreeSet::new(),
+                returned: BTreeSet::new(),
             });
             resumed.restore_omitted(view, false);
         }
@@ -209,9 +218,15 @@ impl TopicReader {
                 !has_joined || now < self.caught_up_at.moment + MAX_LAG_INTERVALS * view.config.interval;
             unrestored.is_waiting = may_lag && unrestored.omitted.has_checksum();
             unrestored.expires_at = now + 2 * self.retention;
-            if !may_lag && self.may_have_missed_a_return(unrestored.omitted, view) {
-                self.is_return_gap_due = true;
-                readable.push(view.cluster.local_id());
+            if !may_lag && unrestored.omitted.has_checksum() {
+                let returned =
+                    view.members().filter(|(id, endpoint)| self.may_have_returned(*id, endpoint, view));
+                unrestored.returned = returned.map(|(id, _)| id).collect();
+                unrestored.deferred.extend(&unrestored.returned);
+                if self.lacks_departed_publisher(&unrestored, view) {
+                    self.is_unknown_publisher_gap_due = true;
+                    readable.push(view.cluster.local_id());
+                }
             }
         }
         if unrestored.is_waiting {
@@ -229,15 +244,39 @@ impl TopicReader {
         readable
     }
 
-    /// Returns whether a publisher behind the `unmatched` checksums may have run again. Without its cursor, the
-    /// reader would not notice that such a run has crashed.
-    fn may_have_missed_a_return(&self, unmatched: OmittedCursors, view: &PublisherView<'_>) -> bool {
-        let may_have_returned = |(id, endpoint)| {
-            !self.has_cursor(id)
-                && view.may_have_returned_since(id, endpoint, &self.topic, self.caught_up_at.wall)
+    /// Returns whether the member `id` may be an omitted publisher that has run again, and is still to get a gap
+    /// for that. Without its cursor, the reader would not notice that such a run has crashed.
+    pub(super) fn has_unreported_return(
+        &self,
+        id: NodeId,
+        endpoint: &EndpointState,
+        view: &PublisherView<'_>,
+    ) -> bool {
+        match &self.unrestored {
+            // A node that cannot join waits indefinitely, and must still deliver its own messages.
+            Some(unrestored) if unrestored.is_waiting => {
+                id != view.cluster.local_id() && self.may_have_returned(id, endpoint, view)
+            }
+            Some(unrestored) => unrestored.returned.contains(&id) && !self.has_cursor(id),
+            None => false,
+        }
+    }
+
+    fn may_have_returned(&self, id: NodeId, endpoint: &EndpointState, view: &PublisherView<'_>) -> bool {
+        !self.has_cursor(id)
+            && view.may_have_returned_since(id, endpoint, &self.topic, self.caught_up_at.wall)
+    }
+
+    /// Returns whether the position omits a departed member that this node cannot name. A member that has since
+    /// returned or been forgotten explains the mismatch, and gets a gap in its own name.
+    fn lacks_departed_publisher(&self, unrestored: &Unrestored, view: &PublisherView<'_>) -> bool {
+        let is_forgotten_stranger = |certificate: &DeathCertificate| {
+            let id = certificate.name.id();
+            !self.has_cursor(id) && view.forgotten(id).is_none() && certificate.entered >= self.unseen_since
         };
-        // It is normal for a node to lack forgotten publishers, but not departed ones.
-        unmatched.departed != 0 || unmatched.forgotten != 0 && view.members().any(may_have_returned)
+        unrestored.omitted.departed != 0
+            && unrestored.returned.is_empty()
+            && !view.cluster.death_certificates().iter().any(is_forgotten_stranger)
     }
 
     /// Restores the cursors behind each checksum that this node can match, and clears that checksum.

@@ -140,6 +140,19 @@ def test_closing_process_restores_a_removed_directory(new_node, directory):
     assert (node.name, node.get("flag"), node.counters.get("hits").value) == (name, b"on", 1)
 
 
+def test_key_that_is_deleted_as_the_node_stops_comes_back(new_node, directory, monkeypatch):
+    wait_until_stopped = tidings._member.wait_and_repeat
+
+    def stop_and_delete(*arguments):
+        wait_until_stopped(*arguments)
+        (directory / "key").unlink()
+
+    with new_node() as node:
+        node.set("flag", "on")
+        monkeypatch.setattr(tidings._member, "wait_and_repeat", stop_and_delete)
+    assert new_node().get("flag") == b"on"
+
+
 def suspend(worker):
     worker.process.send_signal(signal.SIGSTOP)
     os.waitpid(worker.process.pid, os.WUNTRACED)

@@ -196,6 +196,9 @@ class Directory:
         hostname = socket.gethostname()
         self._save_host(hostname, prefix, _network_identity(hostname))
 
+    def has_key(self) -> bool:
+        return (self.path / "key").exists()
+
     def restore_key(self, key: str) -> None:
         if not self.is_generated_key(key):
             _replace(self.path / "key", key.strip() + "\n")
@@ -223,7 +226,7 @@ class Directory:
         addresses = list(filter(None, map(self.last_address, self.slots())))
         if not addresses or (self.path / "installation").exists():
             return False
-        return not (self.path / "key").exists() or not all(text.startswith("127.0.0.1:") for text in addresses)
+        return not self.has_key() or not all(text.startswith("127.0.0.1:") for text in addresses)
 
     def _save_host(self, hostname: str, prefix: str, network: str) -> None:
         text = f"{hostname}\n{prefix}\n{network}\n"

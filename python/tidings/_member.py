@@ -108,6 +108,10 @@ class Member:
                 # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
                 wait(node.set_seeds([node.address]))
                 wait_and_repeat(node.leave(), lambda: self._undo_deletion_while_leaving(node))
+            # The node has saved the key's fingerprint as it stopped, so the next start would refuse any other key.
+            with suppress(OSError):
+                if self._generated_key and not self._directory.has_key():
+                    self._directory.restore_key(self._generated_key)
         self._slot.close()
 
     def load_counters(self) -> _native.Counters:

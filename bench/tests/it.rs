@@ -69,7 +69,7 @@ fn every_workload_produces_well_formed_json_rows() {
         assert_eq!(find_row_problem(row), None, "{row}");
     }
     let workloads = String::from_utf8(run_bench(&["--list"]).stdout).expect("text");
-    assert_eq!(workloads.lines().count(), 27);
+    assert_eq!(workloads.lines().count(), 28);
     for workload in workloads.lines() {
         let belongs_to_workload =
             |row: &&Value| row["work"].as_str().is_some_and(|name| name.starts_with(workload));

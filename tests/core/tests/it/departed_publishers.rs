@@ -575,6 +575,43 @@ fn node_that_has_never_heard_of_an_omitted_publisher_reports_a_gap_in_its_own_na
 }
 
 #[test]
+fn gap_for_a_returned_member_does_not_hide_the_publishers_that_a_node_has_never_heard_of() {
+    for away_millis in [1_000, 3 * RETENTION_MILLIS] {
+        let mut cluster = Cluster::after_jobs(7);
+        let position = cluster.disconnect();
+        cluster.run(away_millis);
+        cluster.network.nodes = vec![start_node("ann", config(), cluster.network.now_millis)];
+        cluster.run(1_000);
+        cluster.start_durable();
+        cluster.resume(1, &position);
+        cluster.run(15_000);
+        assert_eq!(cluster.take_received(), ["durable-?", "ann-?"], "{away_millis} ms");
+    }
+}
+
+#[test]
+fn expired_certificate_of_a_stranger_causes_no_gap_in_the_own_name() {
+    let mut cluster = Cluster::after_jobs(7);
+    let position = cluster.disconnect();
+    cluster.run(3_000);
+    cluster.run_job("stranger");
+    cluster.remove("stranger");
+    cluster.run(5_000);
+    cluster.start("cid");
+    cluster.resume(2, &position);
+    cluster.run(100_000);
+    assert_eq!(cluster.take_received(), ["stranger-?"]);
+    let position = cluster.disconnect();
+    cluster.run(215_000);
+    cluster.start_durable();
+    cluster.resume(3, &position);
+    cluster.run(15_000);
+    let received = cluster.take_received();
+    assert!(received.contains(&"job-0-?".to_owned()), "{received:?}");
+    assert!(!received.contains(&"durable-?".to_owned()), "{received:?}");
+}
+
+#[test]
 fn node_that_cannot_join_delivers_its_own_messages() {
     let mut cluster = Cluster::after_jobs(7);
     let position = cluster.disconnect();

@@ -29,6 +29,8 @@ pub(super) struct Unrestored {
     omitted: OmittedCursors,
     /// When the position was taken.
     taken_at: WallClock,
+    /// The publishers that the position names.
+    listed: Vec<NodeId>,
     /// Whether the checksums are still expected to match.
     is_waiting: bool,
     next_attempt_at: Moment,
@@ -169,6 +171,9 @@ impl TopicReader {
         resumed.finished = FinishedCursors::resumed(omitted.published_through);
         // A full position from an earlier release does not say whether it omits cursors.
         let is_full = finished.len() + active.len() >= MAX_CURSORS;
+        // A cursor without a range came from a death certificate, which may have stopped spreading since.
+        let with_range = finished.iter().chain(&active).filter(|(_, cursor)| cursor.range_start_seq != 0);
+        let listed = with_range.map(|(id, _)| *id).collect();
         for (id, cursor) in finished {
             let end = PublisherEnd { at: position_taken_at, published_through: taken_at };
             resumed.finished.insert(
@@ -185,6 +190,7 @@ impl TopicReader {
             resumed.unrestored = Some(Unrestored {
                 omitted,
                 taken_at,
+                listed,
                 is_waiting: true,
                 next_attempt_at: now.moment,
                 expires_at: now.moment + 2 * retention,
@@ -267,16 +273,19 @@ impl TopicReader {
             && view.may_have_returned_since(id, endpoint, &self.topic, self.caught_up_at.wall)
     }
 
-    /// Returns whether the position omits a departed member that this node cannot name. A member that has since
-    /// returned or been forgotten explains the mismatch, and gets a gap in its own name.
+    /// Returns whether the position may omit a departed member that this node has never heard of.
+    ///
+    /// A member that has since returned or been forgotten also explains a mismatch, and gets a gap in its own name.
+    /// That explanation counts only if this node knows the listed publishers, which outlived the omitted ones.
     fn lacks_departed_publisher(&self, unrestored: &Unrestored, view: &PublisherView<'_>) -> bool {
         let is_forgotten_stranger = |certificate: &DeathCertificate| {
             let id = certificate.name.id();
             !self.has_cursor(id) && view.forgotten(id).is_none() && certificate.entered >= self.unseen_since
         };
-        unrestored.omitted.departed != 0
-            && unrestored.returned.is_empty()
-            && !view.cluster.death_certificates().iter().any(is_forgotten_stranger)
+        let is_explained = !unrestored.returned.is_empty()
+            || view.cluster.death_certificates().iter().any(is_forgotten_stranger);
+        let lacks_listed_publisher = unrestored.listed.iter().any(|id| !view.knows(*id));
+        unrestored.omitted.departed != 0 && (!is_explained || lacks_listed_publisher)
     }
 
     /// Restores the cursors behind each checksum that this node can match, and clears that checksum.

@@ -45,7 +45,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: tidings
-          image: tidings:0.2.0
+          image: tidings:0.3.0
           # This makes the agent a sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           args: [agent, --config, /etc/tidings/tidings.toml]

@@ -65,7 +65,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: tidings
-          image: tidings:0.2.0
+          image: tidings:0.3.0
           env:
             # Shared keys are stored under this name, so an existing installation must keep the name that it has.
             - name: TIDINGS_CLUSTER

@@ -96,7 +96,7 @@ function mockMembers(cluster) {
       place: ringPositions.get(name),
       since: toIsoTime(since),
       zone: zoneForNode(name),
-      release: "0.2.0",
+      release: "0.3.0",
       last_contact_ms: i ? lastContactMs : 0,
       api: `10.0.${i >> 8}.${(i + 7) % 256}:8435`,
     };

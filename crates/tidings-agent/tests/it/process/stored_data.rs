@@ -1,5 +1,7 @@
 //! Tests that the data in `tests/stored`, which earlier releases have written, opens whole.
 
+mod release_0_2_0;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -9,7 +11,15 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, http_request};
 
-const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/0.1.5");
+const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored");
+
+fn copy_stored(release: &str) -> TempDir {
+    let dir = TempDir::new().expect("a directory");
+    let status = Command::new("cp").arg("-R").arg(format!("{STORED}/{release}/.")).arg(dir.path()).status();
+    assert!(status.expect("cp runs").success());
+    fs::set_permissions(dir.path().join("keys"), Permissions::from_mode(0o600)).expect("the key file exists");
+    dir
+}
 
 /// A copy of the stored files, and a new agent with their key, through which the stored agent can join.
 struct Installation {
@@ -18,12 +28,9 @@ struct Installation {
 }
 
 impl Installation {
-    fn copy() -> Self {
-        let dir = TempDir::new().expect("a directory");
-        let status = Command::new("cp").arg("-R").arg(format!("{STORED}/.")).arg(dir.path()).status();
-        assert!(status.expect("cp runs").success());
+    fn copy(release: &str) -> Self {
+        let dir = copy_stored(release);
         let key_file = dir.path().join("keys");
-        fs::set_permissions(&key_file, Permissions::from_mode(0o600)).expect("the key file exists");
         let key_file = key_file.to_str().expect("UTF-8");
         let peer =
             Agent::start("peer", &["--cluster", "stored", "--key-file", key_file, "--encryption", "on"]);
@@ -87,7 +94,7 @@ const SHARED_KEYS: [&str; 9] = [
 
 #[test]
 fn own_keys_of_0_1_5_open_whole() {
-    Installation::copy().check_twice(|keeper| {
+    Installation::copy("0.1.5").check_twice(|keeper| {
         let state = keeper.run_cli_json(&["state", "keeper"]);
         let names = lines(items(&state[0]["entries"]), &["key"]);
         let names =
@@ -115,7 +122,7 @@ fn own_keys_of_0_1_5_open_whole() {
 
 #[test]
 fn shared_keys_of_0_1_5_open_whole() {
-    let installation = Installation::copy();
+    let installation = Installation::copy("0.1.5");
     let keeper = installation.check_twice(|keeper| {
         assert_eq!(shared_keys(keeper, &SHARED_FIELDS), SHARED_KEYS);
         let entry = keeper.get_json("/v1/shared/second/remote");
@@ -130,13 +137,13 @@ fn shared_keys_of_0_1_5_open_whole() {
 #[test]
 fn an_export_of_0_1_5_imports_whole() {
     let agent = Agent::start("a", &[]);
-    agent.run_cli_ok(&["shared", "import", &format!("{STORED}/export.json")]);
+    agent.run_cli_ok(&["shared", "import", &format!("{STORED}/0.1.5/export.json")]);
     assert_eq!(shared_keys(&agent, &SHARED_FIELDS), SHARED_KEYS);
 }
 
 #[test]
 fn instances_of_0_1_5_open_whole() {
-    let installation = Installation::copy();
+    let installation = Installation::copy("0.1.5");
     let keeper = installation.check_twice(|keeper| {
         let reasons = lines(items(&keeper.get_json("/v1/services")), &["reason"]);
         assert_eq!(reasons, ["its node is in maintenance: new rack"; 17]);

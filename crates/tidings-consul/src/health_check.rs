@@ -207,6 +207,18 @@ impl Check {
         self.kind == CheckKind::Ttl
     }
 
+    /// Returns the output that other nodes may see. A script can print any secret of its machine.
+    pub(crate) fn public_output(&self) -> &str {
+        match (&self.kind, self.status) {
+            (CheckKind::Script(_), Status::Warning) => "the script exited with status 1",
+            (CheckKind::Script(_), Status::Critical) => {
+                "the script has not succeeded; its agent has the output"
+            }
+            (CheckKind::Script(_), Status::Passing) => "",
+            _ => &self.output,
+        }
+    }
+
     /// Returns how many bytes of the check's output are kept.
     #[must_use]
     pub fn output_limit(&self) -> usize {

@@ -352,7 +352,7 @@ impl Instance {
     pub fn health(&self) -> (Health, Option<String>) {
         let critical_check = self.checks.iter().find(|check| check.status == Status::Critical);
         let reason = critical_check.map(|check| {
-            let first_line = check.output.lines().map(str::trim).find(|line| !line.is_empty());
+            let first_line = check.public_output().lines().map(str::trim).find(|line| !line.is_empty());
             first_line.map_or_else(|| format!("{} is critical", check.name), str::to_owned)
         });
         let reason = reason.or_else(|| self.unfit.clone());
@@ -375,8 +375,8 @@ impl Instance {
 
 fn gossiped_check(check: &Check) -> Value {
     match check.notes.as_str() {
-        "" => json!([check.id, check.name, check.status, check.output]),
-        notes => json!([check.id, check.name, check.status, check.output, notes]),
+        "" => json!([check.id, check.name, check.status, check.public_output()]),
+        notes => json!([check.id, check.name, check.status, check.public_output(), notes]),
     }
 }
 

@@ -32,7 +32,7 @@ pub struct HealthCheckResultBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures: Option<u32>,
     /// The instance's response, or the reason why the check could not run, limited to 2 KiB. Absent if the
-    /// check passed.
+    /// check passed, or if it runs a command on another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
     /// The definition of the check as it was registered, without a command's arguments or a URL's password and

@@ -46,7 +46,13 @@ pub(crate) async fn serve_check_queries(node: Node, registry: Weak<ServiceRegist
     while let Some(delivery) = subscription.next().await {
         let Delivery::Query(query) = delivery else { continue };
         let Some(registry) = registry.upgrade() else { return };
-        let checks = local_check_results(&registry, query.value.as_str().unwrap_or_default()).await;
+        let mut checks = local_check_results(&registry, query.value.as_str().unwrap_or_default()).await;
+        // A command can print any secret of its machine. The instance's gossiped reason has the exit status.
+        for check in
+            checks.values_mut().filter(|check| check.what.as_deref().and_then(split_command).is_some())
+        {
+            check.output = None;
+        }
         // If this fails because the node has stopped, the subscription ends too.
         let _ = query.answer(encode_checks_within_size_limit(checks)).await;
     }
@@ -195,7 +201,7 @@ fn truncate_output(mut check: HealthCheckResultBody, max_bytes: usize) -> Health
 }
 
 /// Removes a command's arguments, and the credentials and query strings of URLs, from the description and the output of
-/// `check`, so that anyone may see it.
+/// `check`.
 fn redact_secrets(mut check: HealthCheckResultBody) -> HealthCheckResultBody {
     check.what = check.what.as_deref().map(redact_definition);
     for text in [&mut check.what, &mut check.output] {
@@ -204,8 +210,13 @@ fn redact_secrets(mut check: HealthCheckResultBody) -> HealthCheckResultBody {
     check
 }
 
+/// Returns the kind and the command line of a check that runs a command.
+fn split_command(definition: &str) -> Option<(&str, &str)> {
+    definition.split_once(':').filter(|(kind, _)| matches!(*kind, "cmd" | "script"))
+}
+
 fn redact_definition(definition: &str) -> String {
-    let Some((kind @ ("cmd" | "script"), command)) = definition.split_once(':') else {
+    let Some((kind, command)) = split_command(definition) else {
         // Unlike a URL in an output, this one may have spaces or quotes in its query string.
         return definition
             .split_once('?')

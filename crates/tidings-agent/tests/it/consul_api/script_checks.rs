@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::definition_files::ConfigDir;
-use super::{consul_put, repeat_blocking_query_until};
+use super::{consul_get, consul_put, repeat_blocking_query_until};
 use crate::harness::Agent;
 use crate::harness::wait::wait_until;
 
@@ -17,7 +17,8 @@ fn run_script(script: &str, timeout: &str) -> (Agent, Value) {
     let dir = ConfigDir::new(&[("web.json", &file)]);
     let agent = Agent::start("a", &[dir.flags(), vec!["--consul-local-script-checks", "on"]].concat());
     let has_run = |checks: &Value| checks[0]["Status"].as_str().is_some_and(|status| status != "warning");
-    let result = repeat_blocking_query_until(&agent, "health/checks/web", has_run)[0].take();
+    repeat_blocking_query_until(&agent, "health/checks/web", has_run);
+    let result = consul_get(&agent, "agent/checks")["service:web"].take();
     (agent, result)
 }
 
@@ -58,11 +59,12 @@ fn background_processes_end_at_the_timeout_or_with_the_agent() {
 #[test]
 fn a_password_in_the_output_is_not_gossiped() {
     for padding in [1, 494] {
-        let (agent, _) =
+        let (agent, check) =
             run_script(&format!("printf 'https://app:hunter2@db/ %0{padding}d' 0; exit 2"), "1m");
         consul_put(&agent, "agent/check/register", &json!({"Name": "ttl", "ServiceID": "web", "TTL": "1h"}));
         consul_put(&agent, "agent/check/warn/ttl?note=https://app:hunter2@queue/", &Value::Null);
         let keys = agent.poll_json_until("/v1/kv", |keys| keys.to_string().contains("@queue")).to_string();
-        assert!(keys.contains("@db") && !keys.contains("hunter2"), "{keys}");
+        let output = check["Output"].as_str().unwrap();
+        assert!(output.contains("@db") && !format!("{output} {keys}").contains("hunter2"), "{output} {keys}");
     }
 }

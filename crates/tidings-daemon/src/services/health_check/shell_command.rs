@@ -20,7 +20,7 @@ use super::{CheckDeadline, CheckError, MAX_OUTPUT_BYTES};
 /// Runs `command`, and passes if it exits with code 0 within `time_limit`.
 pub(super) async fn run_command_check(command: &str, time_limit: Duration) -> Result<(), CheckError> {
     let mut output = OutputCapture::default();
-    // The shell begins its errors with `$0`, and other nodes can read those, so the command must not be `$0`.
+    // The shell begins its errors with `$0`, and clients can read those, so the command must not be `$0`.
     let error = match run_shell("eval \"shift; $1\"", &["sh", command], time_limit, &mut output).await {
         Ok(status) if status.success() => return Ok(()),
         // Unlike a script, a command needs the agent's shell to fork.

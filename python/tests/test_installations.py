@@ -62,3 +62,32 @@ def test_script_without_the_key_does_not_claim_a_directory_of_an_earlier_release
     with pytest.raises(tidings.Error, match="was last used with `key`"):
         new_node().start()
     assert new_node(key=KEY).get("db/url") == b"production"
+
+
+@pytest.mark.parametrize("damage", ["", "garbled"])
+def test_lone_host_starts_without_its_generated_key(new_node, directory, damage):
+    with new_node() as node:
+        node.set("db/url", "real")
+    if damage:
+        (directory / "key").write_text(damage)
+        with pytest.raises(tidings.Error, match="delete that file"):
+            new_node().start()
+    (directory / "key").unlink()
+    for _ in range(2):
+        with new_node() as node:
+            assert node.get("db/url") == b"real"
+
+
+def test_refused_script_leaves_no_key_behind(new_node, directory):
+    with new_node(key=KEY) as node:
+        node.set("db/url", "production")
+    suggested_fingerprint(new_node())
+    assert not (directory / "key").exists()
+
+
+def test_generated_key_is_not_replaced_once_the_host_has_another(new_node, directory):
+    with new_node() as node:
+        node.set("db/url", "production")
+    new_node(key=KEY, adopt_key=suggested_fingerprint(new_node(key=KEY))).start().close()
+    (directory / "key").unlink()
+    suggested_fingerprint(new_node())

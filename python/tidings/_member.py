@@ -111,7 +111,7 @@ class Member:
             # The node has saved the key's fingerprint as it stopped, so the next start would refuse any other key.
             with suppress(OSError):
                 if self._generated_key and not self._directory.has_key():
-                    self._directory.restore_key(self._generated_key)
+                    self._directory.save_key(self._generated_key)
         self._slot.close()
 
     def load_counters(self) -> _native.Counters:
@@ -178,7 +178,7 @@ class Member:
         if not announced <= {address for _, address, _ in wait(node.members())}:
             return False
         if self._generated_key:
-            self._directory.restore_key(self._generated_key)
+            self._directory.save_key(self._generated_key)
         return True
 
     def _restore_and_mark_as_leaving(self, node: _native.Node) -> None:
@@ -223,16 +223,23 @@ class Member:
         # Without its lock, the slot does not make the name unique.
         prefix = self._host_prefix if slot.is_held else f"{self._host_prefix}-{os.urandom(3).hex()}"
         key = settings.key or self._directory.key()
-        self._generated_key = None if settings.key else key
+        is_own_key = not settings.key or self._directory.is_generated_key(key)
         adopted_key = settings.adopted_key()
         # Whoever passes this directory's own key is extending its cluster to other hosts.
-        if settings.key and self._directory.is_generated_key(key):
+        if (settings.key and is_own_key) or (is_own_key and not peers and self._directory.has_lost_private_key()):
             adopted_key = _native.fingerprints(key)[0]
 
         def start(address: Address) -> _native.Node:
             name = f"{prefix}-{slot.number}"
             data_dir = self._directory.data_dir(slot.number)
-            return wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key))
+            node = wait(_native.start(name, settings.cluster, data_dir, str(address), self._seeds, key, adopted_key))
+            # The directory has accepted the key, so a refused process leaves nothing behind.
+            if not settings.key:
+                self._directory.save_key(key)
+                self._generated_key = key
+            elif not is_own_key:
+                self._directory.record_explicit_key()
+            return node
 
         while settings.listen:
             try:

@@ -8,7 +8,9 @@ use clap::Subcommand;
 use tidings_api::error::CliError;
 use tidings_api::likely_mistakes::print_warning;
 use tidings_cli::output::OutputArgs;
+use tidings_daemon::agent::check_start;
 use tidings_daemon::config::precedence::{AgentFlags, ResolvedConfig};
+use tidings_daemon::runtime::build_runtime;
 
 /// The subcommands of `tidings config`.
 #[derive(Debug, Subcommand)]
@@ -16,8 +18,8 @@ pub(crate) enum ConfigCommand {
     /// Print the value of each agent setting, and whether it comes from a flag, a variable, the file or the
     /// default
     ///
-    /// Accepts the same flags as `tidings agent`, but does not start an agent. Exits with code 2 if the
-    /// configuration is invalid, or if the agent would refuse it as unsafe.
+    /// Accepts the same flags as `tidings agent`, but does not start an agent. Fails as the agent would if it
+    /// could not start with these settings and files, so run it as the agent's user.
     Show {
         /// Also fail for an invalid HCL file of Consul's, which the agent would skip
         #[arg(long)]
@@ -34,11 +36,15 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let ConfigCommand::Show { strict, flags, output_args: OutputArgs { output: format } } = command;
     let resolved = ResolvedConfig::resolve(flags)?;
     resolved.print_warnings();
-    for warning in resolved.config.unreadable_file_warnings() {
-        print_warning(&warning);
-    }
     show::print_settings(&resolved, *format)?;
     // Validation comes last, so that the table is also shown for an invalid configuration.
-    tidings_daemon::agent::check_safety(&resolved)?;
-    resolved.config.check_consul_definitions(*strict)
+    let runtime = build_runtime(1)?;
+    let result = check_start(&resolved, runtime.handle());
+    // A DNS lookup may still be blocking a thread.
+    runtime.shutdown_background();
+    let definitions = result?.consul_definitions;
+    for warning in definitions.warnings() {
+        print_warning(warning);
+    }
+    if *strict { definitions.require_valid_files() } else { Ok(()) }
 }

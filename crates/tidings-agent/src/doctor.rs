@@ -4,7 +4,7 @@
 //! library's `diagnose` probes the seeds, `seed_checks` interprets the results, and `host_checks` examines
 //! the local machine.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidings::diagnostics::{AddressDiagnosis, Diagnosis, Encryption, SeedDiagnosis, StreamDiagnosis};
@@ -127,13 +127,13 @@ pub(crate) fn run(
     let config = &resolved.config;
     let builder = agent::node_builder(config)?;
     let runtime = runtime::build_runtime(1)?;
-    let host_checks = runtime.block_on(HostCheckResults::run(&resolved, api_ca));
+    let start_error = agent::check_start(&resolved, runtime.handle()).err();
+    let host_checks = runtime.block_on(HostCheckResults::run(config, start_error, api_ca));
     // Nodes would report probes with other settings as a problem, for minutes.
     if let Some(status) = host_checks.agent_status()
         && let Some(difference) = describe_settings_difference(config, status)
     {
-        let faults = runtime.block_on(find_local_faults(config))?;
-        let report = DoctorReport::without_probes(config, status, &difference, &host_checks, &faults)?;
+        let report = DoctorReport::without_probes(config, status, &difference, &host_checks)?;
         return report.print(output_args, GENERAL_ADVICE);
     }
     let diagnosis = runtime.block_on(builder.diagnose());
@@ -157,18 +157,6 @@ pub(crate) fn run(
         ..DoctorReport::new(&diagnosis, config.cluster_name.clone(), is_running, findings)
     };
     report.print(output_args, fix)
-}
-
-/// Returns what would keep a node with `config` from starting, and sends nothing.
-async fn find_local_faults(config: &AgentConfig) -> Result<Vec<tidings::Error>, CliError> {
-    let mut alone = config.clone();
-    alone.seeds.clear();
-    alone.neighbours.clear();
-    let default_ip =
-        if config.advertise_address.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
-    let ip = config.gossip_listen_address.map_or(default_ip.into(), |address| address.ip());
-    let diagnosis = agent::node_builder(&alone)?.listen(SocketAddr::new(ip, 0)).diagnose().await;
-    Ok(diagnosis.map_err(|error| agent::node_error_to_cli_error(&error))?.faults)
 }
 
 /// Says how the running agent differs from `config`, if it would reject probes that are sent with `config`.
@@ -230,10 +218,9 @@ impl DoctorReport {
         status: &StatusBody,
         difference: &str,
         host_checks: &HostCheckResults,
-        faults: &[tidings::Error],
     ) -> Result<Self, CliError> {
         let mut findings = DoctorFindings::default();
-        host_checks.add_findings_without_probes(config, &config.validate()?, faults, &mut findings);
+        host_checks.add_findings_without_probes(config, &config.validate()?, &mut findings);
         let DoctorFindings { problems: mut reasons, mut notes, .. } = findings;
         let message = format!(
             "the network was not tested, because the running agent {difference}: repeat this command with the \

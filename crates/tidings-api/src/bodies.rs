@@ -545,7 +545,14 @@ pub struct KeyringBody {
     /// Whether the node tried to save its encryption keys and failed. Nodes of earlier releases do not report
     /// this.
     pub save_failed: bool,
+    /// The path of the responding agent's own key file, if that agent has no tokens. A change of the keys over TCP
+    /// then needs one of the keys in the header `Tidings-Key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<String>,
 }
+
+/// The request header with which a client shows that it has one of the cluster's current encryption keys.
+pub const CURRENT_KEY_HEADER: &str = "tidings-key";
 
 /// An address to which recent TCP connections have failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

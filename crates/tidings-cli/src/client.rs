@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tidings_api::bodies::ProblemBody;
+use tidings_api::bodies::{CURRENT_KEY_HEADER, ProblemBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::etag::ETag;
 use tidings_api::timeouts::KEEP_ALIVE_INTERVAL;
 use tidings_api::user_input::{parse_path, trim_and_unquote};
-use ureq::http::Response;
 use ureq::http::header::RETRY_AFTER;
 use ureq::http::uri::InvalidUri;
+use ureq::http::{HeaderValue, Response};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, RustlsConnector};
-use ureq::{Agent, Body, BodyReader, Timeout};
+use ureq::{Agent, Body, BodyReader, RequestBuilder, Timeout};
 
 use crate::client::bearer_auth::BearerAuth;
 use crate::client::endpoint::{ApiEndpoint, DEFAULT_GOSSIP_PORT};
@@ -75,6 +75,8 @@ pub struct AgentClient {
     endpoint: ApiEndpoint,
     http_agent: Agent,
     timeout: Duration,
+    /// An encryption key to send with `PUT` and `DELETE`. It is marked as sensitive, so that no log reveals it.
+    current_key: Option<HeaderValue>,
 }
 
 /// The body of a long-lived response, from which server-sent events are read.
@@ -124,7 +126,7 @@ impl AgentClient {
                 UnixSocketConnector(path.clone()),
                 DefaultResolver::default(),
             );
-            return Ok(Self { endpoint, http_agent, timeout });
+            return Ok(Self { endpoint, http_agent, timeout, current_key: None });
         }
         if endpoint.is_https() {
             config = config.tls_config(tls::build_tls_config(client_args.api_ca.as_deref())?);
@@ -141,12 +143,20 @@ impl AgentClient {
         }
         let connector = TimeLimitedTcpConnector.chain(RustlsConnector::default());
         let http_agent = Agent::with_parts(config.build(), connector, DefaultResolver::default());
-        Ok(Self { endpoint, http_agent, timeout })
+        Ok(Self { endpoint, http_agent, timeout, current_key: None })
     }
 
     /// Returns a copy of this client with a different request timeout.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
+    }
+
+    /// Makes this client's writes carry an encryption `key`, unless the agent is on another machine.
+    pub(crate) fn send_current_key(&mut self, key: &str) {
+        self.current_key = HeaderValue::from_str(key).ok().filter(|_| !self.endpoint.is_remote());
+        if let Some(value) = &mut self.current_key {
+            value.set_sensitive(true);
+        }
     }
 
     /// Sends `GET path` and returns the response body.
@@ -184,22 +194,26 @@ impl AgentClient {
         value: &[u8],
         expected_etag: Option<ETag>,
     ) -> Result<String, RequestError> {
-        let mut request =
-            self.http_agent.put(self.url(path)).header("content-type", "application/octet-stream");
-        if let Some((header_name, header_value)) = expected_etag.map(ETag::precondition_header) {
-            request = request.header(header_name, header_value);
-        }
+        let request = self.http_agent.put(self.url(path)).header("content-type", "application/octet-stream");
+        let request = self.add_write_headers(request, expected_etag);
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().send(value))
     }
 
     /// Sends `DELETE path` and returns the response body. With `expected_etag`, the deletion is conditional
     /// on the key's revision.
     pub(crate) fn delete(&self, path: &str, expected_etag: Option<ETag>) -> Result<String, RequestError> {
-        let mut request = self.http_agent.delete(self.url(path));
-        if let Some((header_name, header_value)) = expected_etag.map(ETag::precondition_header) {
+        let request = self.add_write_headers(self.http_agent.delete(self.url(path)), expected_etag);
+        self.read_response(request.config().timeout_global(Some(self.timeout)).build().call())
+    }
+
+    fn add_write_headers<B>(&self, mut request: RequestBuilder<B>, etag: Option<ETag>) -> RequestBuilder<B> {
+        if let Some((header_name, header_value)) = etag.map(ETag::precondition_header) {
             request = request.header(header_name, header_value);
         }
-        self.read_response(request.config().timeout_global(Some(self.timeout)).build().call())
+        if let Some(key) = &self.current_key {
+            request = request.header(CURRENT_KEY_HEADER, key);
+        }
+        request
     }
 
     /// Sends `POST path` without content and returns the response body.

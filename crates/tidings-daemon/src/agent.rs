@@ -6,7 +6,7 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
@@ -15,11 +15,13 @@ use tidings::{Builder, Node};
 use tidings_api::bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::config::reload_request::{ReloadRequest, RestartRequest};
-use crate::config::{AgentConfig, AgentFlags, ConsulDefinitions, KEY_FILE_FIX, ResolvedConfig};
+use crate::config::{AgentConfig, AgentFlags, KEY_FILE_FIX, ResolvedConfig};
 #[cfg(feature = "consul")]
 use crate::consul;
 use crate::dns::{DnsServer, ServedNames};
@@ -38,6 +40,7 @@ use http_listener_setup::ClientSockets;
 use saved_addresses::SavedAddresses;
 use shutdown::{HttpServerTask, RunningAgent, StopCause};
 use signals::{NonFatalSignals, SignalAction, Signals};
+pub use start_check::{AgentFiles, check_start};
 
 mod address_monitor;
 mod config_reload;
@@ -49,6 +52,7 @@ mod restart_check;
 mod saved_addresses;
 mod shutdown;
 mod signals;
+mod start_check;
 mod systemd;
 
 /// What the process does once the agent has stopped.
@@ -67,22 +71,9 @@ pub(crate) fn run(flags: &AgentFlags, program: &Path) -> Result<AfterStop, CliEr
         settings.config.log_format.print_warning(warning);
     }
     limits::raise_open_file_limit();
-    let builder = unresolved_node_builder(&settings.config)?;
-    settings.check_safety()?;
-    let consul_definitions = ConsulDefinitions::read(&settings.config)?;
-    for warning in consul_definitions.warnings() {
-        tracing::warn!("{warning}");
-    }
     let runtime = build_runtime(WORKER_THREADS)?;
-    let result = runtime.block_on(run_node_and_servers(
-        builder,
-        settings,
-        consul_definitions,
-        flags,
-        program,
-        log_handle,
-        non_fatal_signals,
-    ));
+    let result =
+        runtime.block_on(run_node_and_servers(settings, flags, program, log_handle, non_fatal_signals));
     // Don't wait for blocking tasks, because a hung disk would keep the process from exiting.
     runtime.shutdown_background();
     crate::services::kill_check_processes();
@@ -128,10 +119,13 @@ pub fn suggest_fix(error: &tidings::Error) -> Option<String> {
         tidings::Error::NameTaken { there, .. } => format!(
             "choose a different node name with --name (the default is the hostname), or stop the process at {there}"
         ),
+        tidings::Error::DataDirOfAnother { owner, .. } => format!(
+            "give each node its own data directory; if this is the same node, set `name` or `renamed_from` to {owner}"
+        ),
         tidings::Error::KeyRequired => KEY_FILE_FIX.to_owned(),
         tidings::Error::OtherInstallation { fingerprint, .. } => format!(
             "check `key_file`; if this machine has moved to another installation, give it an empty `data_dir`; if its \
-             own cluster's key was replaced, {}",
+             own cluster's key is new, {}",
             adopt(fingerprint)
         ),
         tidings::Error::LoopbackStore { fingerprint, .. } => format!(
@@ -142,29 +136,16 @@ pub fn suggest_fix(error: &tidings::Error) -> Option<String> {
     })
 }
 
-/// Fails if a start would refuse `settings` as unsafe. Changes nothing, so an agent may be running with them.
-pub fn check_safety(settings: &ResolvedConfig) -> Result<(), CliError> {
-    let config = &settings.config;
-    let mut builder = unresolved_node_builder(config)?;
-    settings.check_safety()?;
-    let is_file = |path: &Option<PathBuf>| path.as_deref().is_some_and(Path::is_file);
-    // A token that is in both files is refused. Files that are missing here may exist on the agent's machine.
-    if is_file(&config.api_token_file)
-        && is_file(&config.api_read_token_file)
-        && config.unreadable_file_warnings().is_empty()
-    {
-        AccessControl::load(config)?;
+/// Runs [`check_start`] on a blocking thread, because the files may be on a hung mount.
+async fn check_start_in_background(
+    settings: ResolvedConfig,
+) -> Result<(ResolvedConfig, AgentFiles), CliError> {
+    let check = move || check_start(&settings, &Handle::current()).map(|files| (settings, files));
+    let (settings, files) = spawn_blocking(check).await.expect("the check does not panic")?;
+    for warning in files.consul_definitions.warnings().chain(&files.access.expiry_warning()) {
+        tracing::warn!("{warning}");
     }
-    if let Some(advertise) = &config.advertise_address {
-        // A name that does not resolve yet is probably no name for loopback.
-        let any_address = SocketAddr::from(([0, 0, 0, 0], 0));
-        builder = builder.advertise_one_of(advertise.resolve().unwrap_or_else(|_| vec![any_address]));
-    }
-    let runtime = build_runtime(1)?;
-    let result = runtime.block_on(tidings::internal::builder::check_safety(&builder));
-    // A DNS lookup may still be blocking a thread.
-    runtime.shutdown_background();
-    result.map_err(|error| node_error_to_cli_error(&error))
+    Ok((settings, files))
 }
 
 /// Runs `startup` to completion, or returns `None` if a shutdown signal arrives first.
@@ -234,25 +215,26 @@ async fn handle_restart(
 
 /// Starts the node and all servers, runs until a signal arrives or the node stops, and then shuts down.
 async fn run_node_and_servers(
-    builder: Builder,
     settings: ResolvedConfig,
-    consul_definitions: ConsulDefinitions,
     flags: &AgentFlags,
     program: &Path,
     log_handle: LogHandle,
     non_fatal_signals: NonFatalSignals,
 ) -> Result<AfterStop, CliError> {
-    let config = &settings.config;
-    let deadline = Instant::now() + config.name_conflict_timeout;
-    let mut signals = Signals::new(non_fatal_signals, config.leaves_on_interrupt)?;
+    let deadline = Instant::now() + settings.config.name_conflict_timeout;
+    let mut signals = Signals::new(non_fatal_signals, settings.config.leaves_on_interrupt)?;
     let supervisor_notifier = systemd::spawn_notifier();
+    let check_result = run_unless_shutdown(check_start_in_background(settings), &mut signals).await;
+    let Some((settings, files)) = check_result.transpose()? else { return Ok(AfterStop::Exit) };
+    let AgentFiles { access, consul_definitions } = files;
+    let config = &settings.config;
     // Bind the listeners first. Once the node gossips, other nodes rely on it, so startup should no longer
     // fail.
     let bind_result = run_unless_shutdown(ClientSockets::bind(&settings, deadline), &mut signals).await;
     let Some(sockets) = bind_result.transpose()? else { return Ok(AfterStop::Exit) };
-    let ClientSockets { listeners, api_address, access, connections, dns_sockets, .. } = sockets;
+    let ClientSockets { listeners, api_address, connections, dns_sockets, .. } = sockets;
     let startup_gate = StartupGate::new();
-    let builder = http_listener_setup::advertise_api_address(builder, &api_address);
+    let builder = http_listener_setup::advertise_api_address(unresolved_node_builder(config)?, &api_address);
     let node_startup = node_startup::start_node(builder, config, &consul_definitions.directory, deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
@@ -388,7 +370,7 @@ fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     if let Some(listen) = config.gossip_listen_address {
         builder = builder.listen(listen);
     }
-    if let Some(former_name) = &config.previous_node_name {
+    if let Some(former_name) = config.former_name() {
         builder = builder.renamed_from(former_name);
     }
     if let Some(dir) = &config.data_dir {

@@ -19,7 +19,7 @@ use crate::config::token_scope::TokenScope;
 use crate::log::LogFormat;
 use crate::services::LocalInstance;
 
-pub(crate) use consul_definitions::ConsulDefinitions;
+pub use consul_definitions::ConsulDefinitions;
 pub(crate) use gossip_address::{AdvertiseAddress, DEFAULT_GOSSIP_PORT};
 pub use precedence::{AgentFlags, ResolvedConfig, SettingOrigin};
 pub(crate) use safety_checks::KEY_FILE_FIX;
@@ -28,6 +28,7 @@ pub(crate) use safety_checks::KEY_FILE_FIX;
 pub mod cassandra;
 mod consul_definitions;
 mod default_data_dir;
+pub(crate) mod directory_owner;
 mod gossip_address;
 mod help_groups;
 mod ineffective_settings;
@@ -105,6 +106,8 @@ pub struct AgentConfig {
     /// Whether checks in `consul_config_dir` may run scripts.
     pub allows_consul_scripts: bool,
     pub previous_node_name: Option<String>,
+    /// The hostname under which this unnamed agent last ran. It is filled in by [`ResolvedConfig`].
+    pub previous_hostname: Option<String>,
     /// How long the agent waits at startup for another process to release the node's name or data directory.
     pub name_conflict_timeout: Duration,
     pub gossip_interval: Duration,
@@ -193,6 +196,7 @@ impl Default for AgentConfig {
             consul_config_dir: None,
             allows_consul_scripts: false,
             previous_node_name: None,
+            previous_hostname: None,
             name_conflict_timeout: Duration::ZERO,
             gossip_interval: core_defaults.interval,
             gossip_mode: core_defaults.mode,
@@ -251,24 +255,9 @@ impl AgentConfig {
         addresses.into_iter().filter_map(|(key, address)| Some((key, address?))).collect()
     }
 
-    /// Returns a warning for each file that a setting names, and that this user cannot read.
-    pub fn unreadable_file_warnings(&self) -> Vec<String> {
-        let files = [
-            ("key_file", self.encryption_key_file.as_ref().filter(|_| self.encryption != Encryption::Off)),
-            ("api_token_file", self.api_token_file.as_ref()),
-            ("api_read_token_file", self.api_read_token_file.as_ref()),
-            ("api_cert", self.api_tls_cert_file.as_ref()),
-            ("api_key", self.api_tls_key_file.as_ref()),
-        ];
-        let to_warning = |(key, path): (&str, Option<&PathBuf>)| {
-            // Opening the file instead would block on a pipe.
-            let error = std::io::Error::from(rustix::fs::access(path?, rustix::fs::Access::READ_OK).err()?);
-            Some(format!(
-                "cannot read {key} {}: {error}; the agent will not start until it can read this file",
-                path?.display()
-            ))
-        };
-        files.into_iter().filter_map(to_warning).collect()
+    /// Returns the name under which the node may have saved its data.
+    pub(crate) fn former_name(&self) -> Option<&str> {
+        self.previous_node_name.as_deref().or(self.previous_hostname.as_deref())
     }
 
     /// Returns the names of the settings whose values differ between `self` and `other`.

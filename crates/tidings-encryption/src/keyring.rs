@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk};
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
@@ -285,6 +286,12 @@ impl Keyring {
     #[must_use]
     pub fn keys(&self) -> &[Key] {
         &self.0
+    }
+
+    /// Returns whether `key` is one of the keys. The time that this takes reveals nothing about their bytes.
+    #[must_use]
+    pub fn contains(&self, key: &Key) -> bool {
+        self.0.iter().any(|own_key| verify_slices_are_equal(&own_key.0, &key.0).is_ok())
     }
 
     /// Returns the fingerprints of all keys, with the primary key's first.

@@ -269,11 +269,11 @@ pub enum Error {
          and read and change its data"
     )]
     KeyRequired,
-    /// The data directory has been used with other encryption keys than the node's, so its contents may belong
-    /// to another installation.
+    /// The data directory has been used with other encryption keys than the node's, or on a network without any, so
+    /// its contents may belong to another installation.
     #[error(
-        "the data directory {} was used with an encryption key that this node lacks, so it may belong to another \
-         installation, whose data would overwrite this cluster's",
+        "the data directory {} has no record of being used with this node's encryption key, or lack of one, so it \
+         may belong to another installation, whose data would overwrite this cluster's",
         path.display()
     )]
     OtherInstallation {
@@ -368,7 +368,7 @@ impl Error {
             Self::OtherInstallation { fingerprint, .. } => {
                 return Some(format!(
                     "if this node has moved to another installation, give it an empty data directory; if its own \
-                     cluster's key was replaced, call `adopt_key({fingerprint:?})`"
+                     cluster's key is new, call `adopt_key({fingerprint:?})`"
                 ));
             }
             Self::LoopbackStore { fingerprint, .. } => {

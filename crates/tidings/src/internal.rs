@@ -6,8 +6,8 @@
 pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without_digest, unheard_seeds};
 pub use crate::disk::text::{MalformedText, decode_text};
 pub use crate::disk::{fsync, permissions, secret_file};
-pub use crate::encryption::installation::is_from_earlier_release;
-pub use crate::encryption::node_methods::{reload_keys_and_check_peers, restore_key_files};
+pub use crate::encryption::installation::has_saved_keys;
+pub use crate::encryption::node_methods::{is_current_key, reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::administration::may_miss_running_member;
 pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
 pub use crate::services::drain::wait_for_write_propagation;
@@ -21,7 +21,7 @@ pub mod builder {
     pub use crate::builder::cluster_settings::seeds_are_hosts;
     pub use crate::builder::initial_state::in_python;
     pub use crate::builder::runtime_settings::without_blocked_runtime_warning;
-    pub use crate::builder::safety_checks::check_safety;
+    pub use crate::builder::safety_checks::{check_safety, check_start};
     pub use crate::builder::security_settings::installation_dir;
     pub use crate::builder::start::{saved_seed_addresses, start_with_instances};
     pub use crate::builder::starting_node::StartingNode;

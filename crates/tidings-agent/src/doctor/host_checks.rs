@@ -12,9 +12,8 @@ use tidings_api::bodies::StatusBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_cli::client::{AgentClient, ClientArgs};
 use tidings_cli::output::{self, OutputArgs, OutputFormat};
-use tidings_daemon::config::{AgentConfig, ResolvedConfig};
+use tidings_daemon::config::AgentConfig;
 use tidings_daemon::dns::DnsSockets;
-use tidings_daemon::http::access_control::AccessControl;
 use tidings_daemon::limits;
 use tokio::net::TcpListener;
 
@@ -26,8 +25,8 @@ pub(super) struct HostCheckResults {
     agent_status: Result<StatusBody, String>,
     /// The open file limit of the running agent, or of this process if the agent does not report one.
     open_file_limit: usize,
-    /// The refusal of unsafe settings, and the errors from loading the files that the API's access control needs.
-    access_errors: Vec<String>,
+    /// Why the agent could not start.
+    start_problem: Option<String>,
     /// One message for each of the API and DNS addresses that could not be bound. Ignored if the node is
     /// running, because its own agent then holds those ports.
     port_conflicts: Vec<String>,
@@ -43,8 +42,11 @@ const NO_CONTACT_GRACE_ROUNDS: u64 = 5;
 const MIN_OPEN_FILE_LIMIT: usize = 1_024;
 
 impl HostCheckResults {
-    pub(super) async fn run(settings: &ResolvedConfig, api_ca: Option<PathBuf>) -> Self {
-        let config = &settings.config;
+    pub(super) async fn run(
+        config: &AgentConfig,
+        start_error: Option<CliError>,
+        api_ca: Option<PathBuf>,
+    ) -> Self {
         let agent_config = config.clone();
         let request_task = tokio::task::spawn_blocking(move || {
             // A self-signed certificate is its own authority.
@@ -74,9 +76,12 @@ impl HostCheckResults {
             }
         }
         let open_file_limit = parse_max_fds(&metrics).unwrap_or_else(limits::open_file_limit);
-        let errors = [settings.check_safety().err(), AccessControl::load(config).err()];
-        let access_errors = errors.into_iter().flatten().map(format_error).collect();
-        Self { agent_status: status, open_file_limit, access_errors, port_conflicts }
+        Self {
+            agent_status: status,
+            open_file_limit,
+            start_problem: start_error.map(format_error),
+            port_conflicts,
+        }
     }
 
     /// Returns the status of the agent at the configured API address, whichever node it runs.
@@ -108,11 +113,13 @@ impl HostCheckResults {
         findings: &mut DoctorFindings,
     ) {
         let is_running = self.is_node_running(diagnosis);
-        findings.problems.extend(self.access_errors.iter().cloned());
+        findings.problems.extend(self.start_problem.clone());
         if !is_running {
             findings.problems.extend(self.port_conflicts.iter().cloned());
         }
-        findings.problems.extend(describe_faults(&diagnosis.faults, is_running));
+        let is_new =
+            |fault: &String| !self.start_problem.as_ref().is_some_and(|problem| problem.starts_with(fault));
+        findings.problems.extend(describe_faults(&diagnosis.faults, is_running).filter(is_new));
         match (&self.agent_status, self.running_agent_status(diagnosis)) {
             (_, Some(status)) => findings.problems.extend(running_agent_problems(status)),
             (Ok(status), None) => findings.problems.push(other_node_problem(config, status)),
@@ -157,11 +164,9 @@ impl HostCheckResults {
         &self,
         config: &AgentConfig,
         name: &str,
-        faults: &[tidings::Error],
         findings: &mut DoctorFindings,
     ) {
-        findings.problems.extend(self.access_errors.iter().cloned());
-        findings.problems.extend(describe_faults(faults, true));
+        findings.problems.extend(self.start_problem.clone());
         match self.agent_status() {
             Some(status) if status.name == name => findings.problems.extend(running_agent_problems(status)),
             Some(status) => findings.problems.push(other_node_problem(config, status)),

@@ -12,7 +12,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use rustix::fs::Mode;
+use rustix::process::umask;
 use tidings::config::random_key;
+use tidings::internal::{MalformedText, decode_text};
 use tidings_api::bodies::{KeyringBody, MemberStateBody};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::text_format::format_count;
@@ -27,7 +30,7 @@ use crate::output::{self, Column, OutputFormat};
 pub enum KeyringCommand {
     /// Print a new random encryption key
     ///
-    /// If the output is redirected to a file, only its owner can read that file afterwards.
+    /// If the output is redirected to a new file, only its owner can read that file afterwards.
     Generate,
     /// List the fingerprints of the encryption keys installed on each node
     List {
@@ -77,7 +80,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
         }
         KeyringCommand::Install { file, client_args } => {
             let key_file_text = read_key_file(file)?;
-            let client = new_client(client_args)?;
+            let client = client_for_change(client_args)?;
             client.put("/v1/keyring", key_file_text.as_bytes(), None)?;
             let fingerprints = tidings::config::fingerprints(&key_file_text)
                 .map_err(|error| unusable_key_file_error(file, &error.to_string()))?;
@@ -86,7 +89,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             })
         }
         KeyringCommand::Use(selector) => {
-            let client = new_client(&selector.client_args)?;
+            let client = client_for_change(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.put(&selector.request_path(&fingerprint), b"", None)?;
             wait_for_keyring_propagation(&client, selector.client_args.output_args.output, |keys| {
@@ -94,7 +97,7 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             })
         }
         KeyringCommand::Remove(selector) => {
-            let client = new_client(&selector.client_args)?;
+            let client = client_for_change(&selector.client_args)?;
             let fingerprint = selector.fingerprint()?;
             client.delete(&selector.request_path(&fingerprint), None)?;
             wait_for_keyring_propagation(&client, selector.client_args.output_args.output, |keys| {
@@ -102,6 +105,29 @@ pub fn run(command: &KeyringCommand) -> Result<(), CliError> {
             })
         }
     }
+}
+
+/// Returns a client that may change the keys. An agent without tokens names its key file, and wants to see a key from it.
+fn client_for_change(client_args: &ClientArgs) -> Result<AgentClient, CliError> {
+    let mut client = new_client(client_args)?;
+    let keyrings: Vec<KeyringBody> = output::parse_response(&client.get("/v1/keyring")?)?;
+    // Without a key, the agent's refusal explains what is missing.
+    if let Some(key) = keyrings.iter().find_map(read_current_key) {
+        client.send_current_key(&key);
+    }
+    Ok(client)
+}
+
+/// Returns a key from the key file that `keyring` names. The agent chooses that path, so it gets nothing from the file
+/// except a key whose fingerprint it has listed.
+fn read_current_key(keyring: &KeyringBody) -> Option<String> {
+    let file = keyring.key_file.as_deref().map(Path::new).filter(|file| file.is_file())?;
+    let bytes = read_file(file).ok()?;
+    let text = decode_text(&bytes).unwrap_or_else(MalformedText::into_lossy_text);
+    let is_listed = |word: &&str| {
+        tidings::config::fingerprints(word).is_ok_and(|fingerprints| keyring.keys.contains(&fingerprints[0]))
+    };
+    text.split(|c: char| c.is_whitespace() || c == '#').find(is_listed).map(str::to_owned)
 }
 
 fn generate() -> Result<(), CliError> {
@@ -117,10 +143,20 @@ fn generate() -> Result<(), CliError> {
     output::print_line(&key)
 }
 
-/// Gives stdout mode 0600 if it is a regular file, which the shell has created according to the umask.
+/// Gives stdout mode 0600 if it is a file that the shell has just created, and whose mode nobody has therefore chosen.
 fn make_stdout_private() -> io::Result<()> {
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    if stdout.metadata()?.is_file() { stdout.set_permissions(Permissions::from_mode(0o600)) } else { Ok(()) }
+    let metadata = stdout.metadata()?;
+    let mode = metadata.permissions().mode() & 0o777;
+    let mask = Mode::from_raw_mode(0o077);
+    #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
+    let default_mode = 0o666 & !u32::from(umask(mask).as_raw_mode());
+    // Under `sudo`, the shell may have had a more open umask than this process.
+    let is_default_mode = mode == default_mode || mode & 0o007 != 0;
+    if metadata.is_file() && metadata.len() == 0 && is_default_mode {
+        stdout.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(())
 }
 
 impl EncryptionKeySelector {

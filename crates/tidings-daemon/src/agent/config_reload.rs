@@ -14,9 +14,11 @@ use tidings::internal::reload_keys_and_check_peers;
 use tidings_api::bodies::agent_control::ReloadBody;
 use tidings_api::error::{CliError, ExitKind};
 use tidings_consul::DefinitionDirectory;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::start_check::{self, AgentFiles};
 use super::{next_program, node_error_to_cli_error, restart_check};
 use crate::config::precedence::SettingsConsumer;
 use crate::config::reload_request::ReloadRequest;
@@ -41,13 +43,6 @@ pub(super) struct ConfigReloader<'a> {
     pub(super) consul_api: Option<Arc<crate::consul::ConsulApi>>,
 }
 
-/// Everything that a reload reads and validates before it changes the running agent.
-struct ConfigFiles {
-    settings: ResolvedConfig,
-    access: AccessControl,
-    consul_definitions: ConsulDefinitions,
-}
-
 /// The settings from which [`AccessControl`] is loaded.
 const ACCESS_SETTINGS: [&str; 5] =
     ["api_token_file", "api_read_token_file", "api_token_for", "api_cert", "api_key"];
@@ -57,22 +52,6 @@ const ACCESS_SETTINGS: [&str; 5] =
 const CONFIG_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stopping agent may take to read the names under which it will start again.
 const IDENTITY_READ_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Reads the configuration, the tokens, the certificate and Consul's definitions, and looks up host names.
-async fn read_config_files(flags: AgentFlags, consumer: SettingsConsumer) -> Result<ConfigFiles, CliError> {
-    let read_files = move || {
-        let settings = ResolvedConfig::resolve_for(&flags, consumer)?;
-        settings.config.validate()?;
-        // The next program judges its settings itself.
-        if consumer == SettingsConsumer::ThisProgram {
-            settings.check_safety()?;
-        }
-        let access = AccessControl::load(&settings.config)?;
-        let consul_definitions = ConsulDefinitions::read(&settings.config)?;
-        Ok(ConfigFiles { settings, access, consul_definitions })
-    };
-    read_on_own_thread(CONFIG_READ_TIMEOUT, read_files).await
-}
 
 /// Runs `read_files` on a thread of its own: reads from a hung mount never return, and would use up the runtime's
 /// blocking pool.
@@ -145,8 +124,9 @@ impl ConfigReloader<'_> {
     pub(super) async fn check_restart(&self) -> Result<(), CliError> {
         restart_check::check_config_file(self.flags)?;
         next_program::check_settings(self.program).await?;
-        let next_config =
-            read_config_files(self.flags.clone(), SettingsConsumer::NextProgram).await?.settings.config;
+        let flags = self.flags.clone();
+        let read_settings = move || ResolvedConfig::resolve_for(&flags, SettingsConsumer::NextProgram);
+        let next_config = read_on_own_thread(CONFIG_READ_TIMEOUT, read_settings).await?.config;
         restart_check::check_settings(self.node, &self.running_config, next_config).await?;
         restart_check::check_disk(self.node, &self.registry, &self.running_config).await
     }
@@ -168,8 +148,13 @@ impl ConfigReloader<'_> {
     /// Reads and applies the configuration. Records each change in `report` as soon as it is made, so that
     /// the report is also accurate after an error. Returns Consul's definitions, of which some may have been skipped.
     async fn try_reload(&mut self, report: &mut ReloadBody) -> Result<ConsulDefinitions, CliError> {
-        let ConfigFiles { settings, access, consul_definitions } =
-            read_config_files(self.flags.clone(), SettingsConsumer::ThisProgram).await?;
+        let flags = self.flags.clone();
+        let read_files = move || {
+            let settings = ResolvedConfig::resolve(&flags)?;
+            start_check::load_files(&settings).map(|files| (settings, files))
+        };
+        let (settings, AgentFiles { access, consul_definitions }) =
+            read_on_own_thread(CONFIG_READ_TIMEOUT, read_files).await?;
         // Tokens change at once, whereas the listeners stay until a restart.
         settings.check_addresses_need_token(self.running_config.http_addresses())?;
         let new_config = &settings.config;
@@ -219,6 +204,10 @@ impl ConfigReloader<'_> {
             Err(_) => report.changed.push("possibly some of the services".to_owned()),
         }
         result.map_err(to_cli_error)?;
+        // This comes last, so that a token can be revoked while the data directory is unusable.
+        let runtime = Handle::current();
+        read_on_own_thread(CONFIG_READ_TIMEOUT, move || start_check::check_machine(&settings, &runtime))
+            .await?;
         Ok(consul_definitions)
     }
 

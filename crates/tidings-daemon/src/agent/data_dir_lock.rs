@@ -18,11 +18,12 @@ use crate::durable_fs::create_directory_durably;
 
 const LOCK_FILE_NAME: &str = "agent.lock";
 /// The files that the agent writes beside the node's.
-const AGENT_FILES: [&str; 8] = [
+const AGENT_FILES: [&str; 9] = [
     LOCK_FILE_NAME,
     "addresses",
     "has-services",
     "history",
+    "owner",
     "restart",
     "services",
     "services.count",

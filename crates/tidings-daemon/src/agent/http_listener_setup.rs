@@ -13,7 +13,6 @@ use crate::config::ResolvedConfig;
 #[cfg(feature = "consul")]
 use crate::consul::ConsulListener;
 use crate::dns::DnsSockets;
-use crate::http::access_control::AccessControl;
 use crate::http::{BindError, ConnectionTracker, Listeners};
 
 /// How often a port is tried. The delay counts against the peers' patience.
@@ -24,7 +23,6 @@ pub(super) struct ClientSockets {
     pub(super) listeners: Listeners,
     /// The address of `listeners`, with port 0 replaced by the actual port.
     pub(super) api_address: ApiAddress,
-    pub(super) access: AccessControl,
     pub(super) connections: ConnectionTracker,
     pub(super) dns_sockets: Option<DnsSockets>,
     #[cfg(feature = "consul")]
@@ -32,17 +30,9 @@ pub(super) struct ClientSockets {
 }
 
 impl ClientSockets {
-    /// Loads the API's tokens and certificate, and binds the sockets. Another process has until `deadline` to
-    /// release their addresses.
+    /// Binds the sockets. Another process has until `deadline` to release their addresses.
     pub(super) async fn bind(settings: &ResolvedConfig, deadline: Instant) -> Result<Self, CliError> {
-        // The files may be on a hung mount, and the calling task also handles signals.
-        let config = settings.config.clone();
-        let load_task = tokio::task::spawn_blocking(move || AccessControl::load(&config));
-        let access = load_task.await.expect("reading the files does not panic")?;
         let (listeners, bound_address) = bind_patiently(deadline, async || bind_api(settings).await).await?;
-        if let Some(warning) = access.expiry_warning() {
-            tracing::warn!("{warning}");
-        }
         let config = &settings.config;
         let dns_sockets =
             bind_patiently(deadline, async || config.dns_address.map(DnsSockets::bind).transpose()).await?;
@@ -55,7 +45,6 @@ impl ClientSockets {
             .await?,
             listeners,
             api_address: bound_address,
-            access,
             connections,
             dns_sockets,
         })

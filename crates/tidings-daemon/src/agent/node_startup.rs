@@ -14,6 +14,7 @@ use super::http_listener_setup::PORT_RETRY_INTERVAL;
 use super::saved_addresses::SavedAddresses;
 use super::{data_dir_lock, node_error_to_cli_error};
 use crate::config::AgentConfig;
+use crate::config::directory_owner::DirectoryOwner;
 use crate::services::{ServiceRegistry, StartupInstances};
 
 const NAME_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +63,10 @@ pub(super) async fn start_node(
             instances.initial_registrations()
         };
         let error = match start_with_instances(builder, restore).await {
-            Ok(node) => return Ok((node, instances)),
+            Ok(node) => {
+                record_owner(&node, config);
+                return Ok((node, instances));
+            }
             // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
             // key the node was about to refuse.
             Err(Error::Write(_)) if !is_state_full => {
@@ -79,6 +83,18 @@ pub(super) async fn start_node(
             logged_obstacle = obstacle;
         }
         sleep(delay).await;
+    }
+}
+
+/// Must follow the node's start, which saves the state under the present name.
+fn record_owner(node: &Node, config: &AgentConfig) {
+    let Some(dir) = &config.data_dir else { return };
+    let name = node.name().as_str();
+    if let Some(former_name) = config.previous_hostname.as_ref().filter(|former_name| *former_name != name) {
+        tracing::warn!("the hostname has changed, so the node {former_name} continues as {name}");
+    }
+    if let Err(error) = DirectoryOwner::new(name, config.name.is_none(), dir).save(dir) {
+        tracing::warn!(%error, "cannot record the node's name in {}", dir.display());
     }
 }
 

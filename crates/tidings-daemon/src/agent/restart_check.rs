@@ -38,25 +38,12 @@ pub(super) async fn check_settings(
     check_state_is_kept(node, running, &next).await?;
     check_ports(node, running, &next)?;
     check_unix_socket(&running.api_address, &next.api_address).await?;
-    // Without seeds, a diagnosis sends nothing. It checks the keys, the node's addresses, and that the data
-    // directory and its files are writable.
-    let listen_ip = next.gossip_listen_address.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
-    let advertised = match &next.advertise_address {
-        Some(advertise) if next.advertise_address != running.advertise_address => {
-            advertise.resolve_once().await?
-        }
-        Some(_) => vec![node.address()],
-        None => Vec::new(),
-    };
-    let alone = AgentConfig { seeds: Vec::new(), neighbours: Vec::new(), ..next };
-    let mut builder = unresolved_node_builder(&alone)?.listen(SocketAddr::new(listen_ip, 0));
-    if alone.gossip_listen_address.is_some() {
-        builder = builder.advertise_one_of(advertised);
-    }
-    let diagnosis = builder.diagnose().await.map_err(|error| node_error_to_cli_error(&error))?;
-    // This agent is the one that uses the directory.
-    let fault = diagnosis.faults.iter().find(|fault| !matches!(fault, tidings::Error::DataDirInUse { .. }));
-    fault.map_or(Ok(()), |fault| Err(node_error_to_cli_error(fault)))
+    // A start would wait for a new name that does not resolve, or fail if the name has only unusable addresses.
+    let new_advertise =
+        next.advertise_address.as_ref().filter(|_| next.advertise_address != running.advertise_address);
+    let Some(advertise) = new_advertise else { return Ok(()) };
+    let builder = unresolved_node_builder(&next)?.advertise_one_of(advertise.resolve_once().await?);
+    tidings::internal::builder::check_start(&builder).await.map_err(|error| node_error_to_cli_error(&error))
 }
 
 /// Fails if changes that the agent has acknowledged may exist only in its memory, or if a start could not write
@@ -98,7 +85,7 @@ fn check_free_space(data_dir: &Path, needed_bytes: u64) -> Result<(), CliError> 
 async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result<(), CliError> {
     if running.data_dir.is_none() || next.data_dir != running.data_dir {
         let message = "without a data directory that stays the same, it would lose its keys and services";
-        // The default directory changes with the node's name and the cluster's.
+        // The default directory changes with `name` and `cluster`.
         let fix = match &running.data_dir {
             Some(dir) => {
                 format!("set `data_dir` to {}, or stop the agent and move that directory", dir.display())
@@ -109,7 +96,6 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
         };
         return refuse(message, &fix);
     }
-    let name = node.name().as_str();
     let next_name = next.validate()?;
     let members = node.members().await.map_err(|error| node_error_to_cli_error(&error))?;
     let is_namesake = |member: &Member| {
@@ -117,10 +103,6 @@ async fn check_state_is_kept(node: &Node, running: &AgentConfig, next: &AgentCon
     };
     if members.iter().any(is_namesake) {
         return refuse(format!("its new name, {next_name}, belongs to a live node"), "choose another `name`");
-    }
-    if next_name != name && next.previous_node_name.as_deref() != Some(name) {
-        let message = format!("its name has changed, but its data directory belongs to {name}");
-        return refuse(message, "set `name` or `renamed_from` to the old name");
     }
     if next.cluster_name != running.cluster_name
         && has_shared_keys(node).map_err(|error| node_error_to_cli_error(&error))?

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::likely_mistakes::print_warning;
 use tidings_api::text_format::format_truncated_list;
 use tidings_api::user_input::{decode_text_file, read_file};
 use tidings_consul::{DefinitionDirectory, DefinitionOptions};
@@ -23,7 +22,7 @@ type Files = BTreeMap<String, String>;
 
 /// The contents of a Consul configuration directory.
 #[derive(Debug, Default)]
-pub(crate) struct ConsulDefinitions {
+pub struct ConsulDefinitions {
     pub(crate) directory: DefinitionDirectory,
     /// A warning for each file whose services or checks are not in effect.
     pub(crate) problems: Vec<String>,
@@ -34,16 +33,6 @@ pub(crate) struct ConsulDefinitions {
 }
 
 impl AgentConfig {
-    /// Validates the files in `consul_config_dir`, and prints the warnings about them to stderr. An invalid HCL
-    /// file is an error only if the check `is_strict`.
-    pub fn check_consul_definitions(&self, is_strict: bool) -> Result<(), CliError> {
-        let definitions = ConsulDefinitions::read(self)?;
-        for warning in definitions.warnings() {
-            print_warning(warning);
-        }
-        if is_strict { definitions.require_valid_files() } else { Ok(()) }
-    }
-
     fn definition_options(&self) -> DefinitionOptions {
         DefinitionOptions {
             allows_scripts: self.allows_consul_scripts,
@@ -85,13 +74,13 @@ impl ConsulDefinitions {
     }
 
     /// Fails if an HCL file is invalid, as opposed to unreadable or partly unsupported.
-    pub(crate) fn require_valid_files(&self) -> Result<(), CliError> {
+    pub fn require_valid_files(&self) -> Result<(), CliError> {
         self.first_error
             .as_ref()
             .map_or(Ok(()), |(message, fix)| Err(CliError::new(ExitKind::Usage, message, fix)))
     }
 
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = &String> {
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
         self.problems.iter().chain(&self.notes)
     }
 

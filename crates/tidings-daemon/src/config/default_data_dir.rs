@@ -1,13 +1,17 @@
 //! The data directory of an agent whose settings name none: one for each cluster and node, in the user's XDG state
 //! directory.
+//!
+//! A directory is named after its node's first name, and never moves. After a rename, its [`DirectoryOwner`] leads the
+//! node back to it.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rustix::fs::{Access, access};
 use tidings_api::error::{CliError, ExitKind};
 
+use crate::config::directory_owner::{DirectoryOwner, this_machine};
 use crate::config::{ResolvedConfig, node_name_from_hostname};
 
 /// The Python package has `tidings`, in which any name may be that of a cluster.
@@ -15,15 +19,44 @@ const STATE_SUBDIRECTORY: &str = "tidings-agent";
 const ESCAPED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 impl ResolvedConfig {
+    /// Fills in the default data directory, and the hostname under which an unnamed agent last used its directory.
     pub(super) fn resolve_data_dir(&mut self) {
         if self.setting_origin("data_dir").is_none() {
-            let name = self.config.name.clone().or_else(node_name_from_hostname);
-            self.config.data_dir = name.and_then(|name| default_data_dir(&self.config.cluster_name, &name));
+            self.config.data_dir = self.find_default_data_dir();
+        }
+        if self.config.name.is_none() {
+            let owner = self.config.data_dir.as_deref().and_then(DirectoryOwner::load);
+            let owner = owner.filter(|owner| owner.was_unnamed_on(&this_machine()));
+            self.config.previous_hostname = owner.map(|owner| owner.name);
         }
     }
 
+    fn find_default_data_dir(&self) -> Option<PathBuf> {
+        let config = &self.config;
+        let name = config.name.clone().or_else(node_name_from_hostname)?;
+        let cluster_dir = cluster_dir(&config.cluster_name)?;
+        let machine = this_machine().filter(|_| config.name.is_none());
+        // The best directory is this machine's, then one of the present name, and then one of the former name.
+        let rank = |owner: &DirectoryOwner| {
+            let is_this_machines = machine.is_some() && owner.was_unnamed_on(&machine);
+            [is_this_machines, owner.name == name, config.previous_node_name.as_ref() == Some(&owner.name)]
+        };
+        let candidates = list_owners(&cluster_dir).filter(|owner| rank(owner).contains(&true));
+        let directory = candidates.max_by_key(rank).map_or_else(|| file_name(&name), |owner| owner.directory);
+        Some(cluster_dir.join(directory))
+    }
+
+    /// If the default directory has yet to be created, returns the directory and the name of an agent that has run
+    /// under the hostname, perhaps on this machine.
+    pub(crate) fn directory_of_unnamed_agent(&self) -> Option<(PathBuf, String)> {
+        let is_new_default = |dir: &&Path| self.setting_origin("data_dir").is_none() && !dir.exists();
+        let cluster_dir = self.config.data_dir.as_deref().filter(is_new_default)?.parent()?;
+        let owner = list_owners(cluster_dir).find(|owner| owner.was_unnamed_on(&this_machine()))?;
+        Some((cluster_dir.join(owner.directory), owner.name))
+    }
+
     /// Fails if the agent is meant to use its default data directory, and cannot.
-    pub(super) fn check_default_data_dir(&self) -> Result<(), CliError> {
+    pub(crate) fn check_default_data_dir(&self) -> Result<(), CliError> {
         if self.setting_origin("data_dir").is_some() {
             return Ok(());
         }
@@ -40,29 +73,38 @@ impl ResolvedConfig {
         if let Err(error) = check_creatable(dir) {
             return refuse(format!("cannot use the default data directory {}: {error}", dir.display()));
         }
-        let former_name = self.config.previous_node_name.as_deref();
-        match former_name.and_then(|name| default_data_dir(&self.config.cluster_name, name)) {
-            Some(former_dir) if former_dir.exists() && !dir.exists() => Err(CliError::new(
-                ExitKind::Usage,
-                format!(
-                    "the node's data is in {}, the default directory of its former name",
-                    former_dir.display()
-                ),
-                format!(
-                    "set `data_dir` to that directory, or stop the agent and move it to {}",
-                    dir.display()
-                ),
-            )),
+        match DirectoryOwner::load(dir) {
+            Some(owner) if self.config.name.is_none() && owner.machine != this_machine() => {
+                Err(CliError::new(
+                    ExitKind::Usage,
+                    format!("the default data directory {} was last used on another machine", dir.display()),
+                    format!(
+                        "to take over that node, set `name = \"{}\"`; otherwise set another `name`",
+                        owner.name
+                    ),
+                ))
+            }
             _ => Ok(()),
         }
     }
 }
 
-fn default_data_dir(cluster: &str, node: &str) -> Option<PathBuf> {
+fn cluster_dir(cluster: &str) -> Option<PathBuf> {
     let absolute = |path: PathBuf| path.is_absolute().then_some(path);
     let from_variable = env::var_os("XDG_STATE_HOME").map(PathBuf::from).and_then(absolute);
     let state_home = from_variable.or_else(|| Some(absolute(env::home_dir()?)?.join(".local/state")))?;
-    Some(state_home.join(STATE_SUBDIRECTORY).join(file_name(cluster)).join(file_name(node)))
+    Some(state_home.join(STATE_SUBDIRECTORY).join(file_name(cluster)))
+}
+
+/// Returns the owner of each directory in `cluster_dir`. A directory that has no record, or that was copied or moved
+/// there, belongs to the node that it is named after.
+fn list_owners(cluster_dir: &Path) -> impl Iterator<Item = DirectoryOwner> {
+    cluster_dir.read_dir().into_iter().flatten().flatten().filter_map(|entry| {
+        let directory = entry.file_name().into_string().ok()?;
+        let recorded = DirectoryOwner::load(&entry.path()).filter(|owner| owner.directory == directory);
+        let name = percent_decode_str(&directory).decode_utf8_lossy().into_owned();
+        Some(recorded.unwrap_or(DirectoryOwner { name, is_hostname: false, machine: None, directory }))
+    })
 }
 
 /// Turns any name into one path component. Different names give different components.

@@ -13,12 +13,11 @@ use crate::config::token_scope::TokenScope;
 /// The commands that give a cluster its encryption key.
 pub(crate) const KEY_FILE_FIX: &str = "run `tidings keyring generate >keys` once, copy that file to every machine, and \
     pass it with `--key-file keys` or `key_file`; a running cluster first needs `encryption = \"accept\"` on every \
-    agent (see docs/upgrading.md); to let others join without a key, set `encryption = \"off\"`";
+    agent (see docs/security.md); to let others join without a key, set `encryption = \"off\"`";
 
 impl ResolvedConfig {
-    /// Checks the settings of the API and the data directory, as a start, a reload and `config show` all do.
-    pub fn check_safety(&self) -> Result<(), CliError> {
-        self.check_default_data_dir()?;
+    /// Checks the settings of the API.
+    pub(crate) fn check_safety(&self) -> Result<(), CliError> {
         self.check_token_scope()?;
         let fallback = self.api_address_from_file.as_ref().and_then(|address| address.tcp_address);
         self.check_addresses_need_token(fallback.map(|address| ("api", address)))?;
@@ -60,21 +59,8 @@ impl ResolvedConfig {
                 "api_token_for is set to \"none\", so the token file would protect nothing",
                 "remove api_token_for to require a token, or remove the token file",
             ),
-            TokenScope::All if !is_chosen && self.had_open_reads() => refuse(
-                "reads now need the API token too, so clients that read from this agent without it would get 401",
-                "give those clients the token and set `api_token_for = \"all\"`, or keep reads open with \
-                 `api_token_for = \"writes\"` (see docs/upgrading.md)",
-            ),
             TokenScope::All | TokenScope::Writes | TokenScope::None => Ok(()),
         }
-    }
-
-    /// Returns whether the agent last ran a release in which a token protected only writes by default.
-    fn had_open_reads(&self) -> bool {
-        let config = &self.config;
-        config.api_token_file.is_some()
-            && !config.http_addresses().is_empty()
-            && config.data_dir.as_deref().is_some_and(tidings::internal::is_from_earlier_release)
     }
 
     /// Another user of this machine could get around the API's protection by joining the cluster.

@@ -17,7 +17,7 @@ use rustls::ServerConfig;
 use tidings_api::bearer_tokens;
 use tidings_api::certificates::{self, TlsIdentity};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::listen_address::{ApiAddress, is_loopback};
+use tidings_api::listen_address::is_loopback;
 
 use crate::config::AgentConfig;
 use crate::config::token_scope::TokenScope;
@@ -47,6 +47,8 @@ pub struct AccessControl {
     /// The path of the certificate file and the TLS identity loaded from it. `None` if the agent serves plain
     /// HTTP.
     certificate: Option<(PathBuf, TlsIdentity)>,
+    /// The absolute path of the file with the encryption keys.
+    pub(super) key_file: Option<PathBuf>,
 }
 
 /// The paths of the liveness and readiness probes. These paths need no token, because supervisors have no
@@ -77,7 +79,14 @@ impl AccessControl {
         for file in secret_files.into_iter().flatten() {
             warn_if_readable_by_others(file);
         }
-        Ok(Self { token_hashes, read_token_hashes, token_scope: config.api_token_scope, certificate })
+        let key_file = config.encryption_key_file.as_ref().and_then(|file| std::path::absolute(file).ok());
+        Ok(Self {
+            token_hashes,
+            read_token_hashes,
+            token_scope: config.api_token_scope,
+            certificate,
+            key_file,
+        })
     }
 
     /// Checks that a request has a valid token if it needs one. Requests over the Unix socket never need a
@@ -115,7 +124,7 @@ impl AccessControl {
         }
     }
 
-    fn has_tokens(&self) -> bool {
+    pub(super) fn has_tokens(&self) -> bool {
         !self.token_hashes.is_empty() || !self.read_token_hashes.is_empty()
     }
 
@@ -142,11 +151,6 @@ impl AccessControl {
             changed.push("api_cert");
         }
         changed
-    }
-
-    /// Returns whether other machines can use an API that is served at `api_address` without a token.
-    pub(crate) fn is_exposed_without_token(&self, api_address: &ApiAddress) -> bool {
-        !self.has_tokens() && api_address.tcp_address.is_some_and(|address| !is_loopback(address.ip()))
     }
 
     /// Returns a warning for the operator if the certificate has expired.
@@ -207,7 +211,13 @@ mod tests {
 
     fn access_with_scope(token_scope: TokenScope) -> AccessControl {
         let token_hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
-        AccessControl { token_hashes, read_token_hashes: Vec::new(), token_scope, certificate: None }
+        AccessControl {
+            token_hashes,
+            read_token_hashes: Vec::new(),
+            token_scope,
+            certificate: None,
+            key_file: None,
+        }
     }
 
     fn rejection_kind(

@@ -47,6 +47,8 @@ pub enum ProblemKind {
     InvalidToken,
     /// The request changes something, but its token is one of those that can only read.
     ReadOnlyToken,
+    /// The request changes the encryption keys of an agent without tokens, and shows none of the current keys.
+    MissingKey,
     /// No route has this path.
     NoSuchRoute,
     /// The route does not support this HTTP method.
@@ -139,6 +141,7 @@ impl ProblemKind {
             Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "API token required"),
             Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Invalid API token"),
             Self::ReadOnlyToken => (StatusCode::FORBIDDEN, "read-only-token", "Read-only API token"),
+            Self::MissingKey => (StatusCode::FORBIDDEN, "no-current-key", "Current encryption key required"),
             Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
             Self::MethodNotAllowed => {
                 (StatusCode::METHOD_NOT_ALLOWED, "no-such-method", "Method not allowed")

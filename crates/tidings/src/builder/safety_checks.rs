@@ -1,10 +1,14 @@
-//! Refuses a node that any machine could join, or whose data directory belongs to another installation.
+//! Refuses a node that any machine could join, or whose data directory belongs to another installation, and
+//! foresees whether a node would start.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidings_core::NodeName;
+
 use super::Builder;
+use crate::disk;
 use crate::encryption::installation::{Installation, InstallationRecord};
 use crate::encryption::key_file::KeySource;
 use crate::encryption::mode::Encryption;
@@ -12,6 +16,7 @@ use crate::encryption::{self, Encryptor};
 use crate::error::Error;
 use crate::runtime::clock::wall_clock_now;
 use crate::seeds;
+use crate::transport::binding::choose_advertised_address;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,13 +78,33 @@ impl Builder {
     }
 }
 
-/// Fails if [`start`](Builder::start) would refuse these settings as unsafe. Opens no socket and changes no file, so
-/// the node may be running. A seed that does not resolve counts as another machine.
+/// Fails if [`start`](Builder::start) would fail even if no other process used the node's name, port or data
+/// directory. Sends nothing and changes no file, so the node may be running.
+pub async fn check_start(builder: &Builder) -> Result<(), Error> {
+    let name = NodeName::new(&builder.name)?;
+    builder.config.check()?;
+    builder.parse_seeds_or_neighbours()?;
+    if let Some(dir) = &builder.data_dir {
+        let former_name = builder.renamed_from.as_deref().map(NodeName::new).transpose()?;
+        disk::check_data_dir_usable(dir, &name, former_name.as_ref())?;
+    }
+    check_safety(builder).await?;
+    let Some(listen) = builder.listen else { return Ok(()) };
+    let mut any_port = listen;
+    any_port.set_port(0);
+    let bound = UdpSocket::bind(any_port).and_then(|socket| socket.local_addr());
+    let bound = bound.map_err(|source| Error::Bind { address: listen, source })?;
+    choose_advertised_address(&builder.advertise, if listen.port() == 0 { bound } else { listen }).map(drop)
+}
+
+/// Fails if [`start`](Builder::start) would refuse the encryption keys, or the lack of them. A seed that does not
+/// resolve counts as another machine.
 pub async fn check_safety(builder: &Builder) -> Result<(), Error> {
-    // Keys are read only for a directory that exists, so that settings can be checked on a machine without them.
-    let installation =
-        builder.installation().filter(Installation::is_in_use).filter(|_| !builder.has_piped_keys());
-    let key_source = builder.active_key_source().filter(|_| installation.is_some());
+    if builder.has_piped_keys() {
+        return Ok(());
+    }
+    let installation = builder.installation();
+    let key_source = builder.active_key_source();
     let encryptor =
         encryption::load_encryptor(key_source.as_ref(), &mut builder.config.clone(), wall_clock_now())
             .await?;

@@ -12,7 +12,7 @@ mod probe_target;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidings_core::{Config, Generation, NodeName};
@@ -77,8 +77,7 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
             None
         });
     if let Some(dir) = &settings.data_dir {
-        let check_dir =
-            || std::future::ready(disk::check_data_dir_usable(dir, &name, settings.former_name.as_ref()));
+        let check_dir = || std::future::ready(check_data_dir(dir, &name, settings.former_name.as_ref()));
         let resource = ExclusiveResource::directory(dir);
         startup_errors.extend(resource_reservations::retry_while_in_use(resource, check_dir).await.err());
     }
@@ -135,6 +134,11 @@ pub(crate) async fn diagnose(settings: NodeSettings) -> Result<Diagnosis, Error>
         datagram: max_datagram_bytes,
         seeds,
     })
+}
+
+fn check_data_dir(dir: &Path, name: &NodeName, former_name: Option<&NodeName>) -> Result<(), Error> {
+    disk::check_data_dir_free(dir)?;
+    disk::check_data_dir_usable(dir, name, former_name)
 }
 
 /// Combines the result of resolving `seed` with the diagnosis of each of its addresses.

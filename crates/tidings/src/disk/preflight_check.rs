@@ -9,8 +9,17 @@ use tidings_core::NodeName;
 use super::{Disk, JOURNAL_FILE, LOCK_FILE, STATE_SLOT_FILES};
 use crate::error::Error;
 
-/// Returns the error that the node `name` would get from opening `dir`, if any. `former_name` is the node's
-/// previous name, whose state it may take over.
+/// Fails if a node is running in `dir`.
+pub(crate) fn check_data_dir_free(dir: &Path) -> Result<(), Error> {
+    match File::open(dir.join(LOCK_FILE)).map(|lock| lock.try_lock()) {
+        Ok(Err(TryLockError::WouldBlock)) => Err(Error::DataDirInUse { path: dir.to_owned() }),
+        // A directory without a lock file has never been used.
+        Ok(Ok(()) | Err(TryLockError::Error(_))) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns the error that the node `name` would get from opening `dir` once that is free, if any. `former_name` is
+/// the node's previous name, whose state it may take over.
 pub(crate) fn check_data_dir_usable(
     dir: &Path,
     name: &NodeName,
@@ -40,11 +49,6 @@ pub(crate) fn check_data_dir_usable(
         .filter(|file| file.exists())
     {
         check_writable(&file).map_err(data_dir_error(&file))?;
-    }
-    match File::open(dir.join(LOCK_FILE)).map(|lock| lock.try_lock()) {
-        Ok(Err(TryLockError::WouldBlock)) => return Err(Error::DataDirInUse { path: dir.to_owned() }),
-        // A directory without a lock file has never been used.
-        Ok(Ok(()) | Err(TryLockError::Error(_))) | Err(_) => {}
     }
     let disk = <Disk>::unlocked(dir, name.clone());
     match disk.scan_state_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.node_name) {

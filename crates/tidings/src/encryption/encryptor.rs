@@ -11,7 +11,7 @@ use tidings_core::{
     BARE_SAVED_BYTES, Config, ConfigError, Message, Moment, WallClock, decode_bare, encode_bare,
 };
 pub(crate) use tidings_encryption::{DATAGRAM_OVERHEAD_BYTES, StreamCipher};
-use tidings_encryption::{DatagramCipher, Keyring};
+use tidings_encryption::{DatagramCipher, Key, Keyring};
 
 use crate::encryption::key_file::{self, KeyChange, KeySource, SharedKeyFile};
 use crate::error::Error;
@@ -322,6 +322,11 @@ impl Encryptor {
     /// Returns the fingerprints of this node's keys. The first is that of the primary key, which encrypts.
     pub(crate) fn fingerprints(&self) -> Vec<String> {
         self.cipher_factory.keys.fingerprints().iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns whether `base64` is one of this node's keys.
+    pub(crate) fn has_key(&self, base64: &str) -> bool {
+        Key::from_base64(base64).is_ok_and(|key| self.cipher_factory.keys.contains(&key))
     }
 
     /// Returns the fingerprint of a key that another node claims to use and this node lacks. The claim is

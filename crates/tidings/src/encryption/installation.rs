@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The first line has the mode of the latest run. `loopback` is present until the node first runs on a network. A
-//! directory without the file, such as one from release 0.1.5, takes the keys of the next start.
+//! directory without the file, such as one from release 0.1.5, takes the keys of the next start. So does one that has
+//! neither shared keys nor peers, because nothing in it could affect another installation's data.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -22,7 +23,7 @@ use tidings_core::{Key, NodeName, SavedState, SharedStore};
 
 use crate::disk::file_system::add_file_name_context;
 use crate::disk::state_format::StateFormat;
-use crate::disk::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STATE_SLOT_FILES, STORE_FILES_DIR};
+use crate::disk::{Disk, LOCK_FILE, PEER_ADDRESSES_FILE, STORE_FILES_DIR};
 use crate::disk::{file_formats, fsync, is_shared_map_dir, permissions};
 use crate::encryption::mode::Encryption;
 use crate::error::Error;
@@ -31,11 +32,13 @@ const FILE_NAME: &str = "installation";
 /// Stands for the fingerprint of a node without encryption keys.
 const NO_KEY: &str = "none";
 
-/// Returns whether a node has run in `data_dir`, and only with releases before 0.2.0.
+/// Returns whether `data_dir` has shared keys, or keys or services of the node's own.
 #[must_use]
-pub fn is_from_earlier_release(data_dir: &Path) -> bool {
-    let is_written = |file| data_dir.join(file).metadata().is_ok_and(|metadata| metadata.len() > 0);
-    STATE_SLOT_FILES.into_iter().any(is_written) && !is_written(FILE_NAME)
+pub fn has_saved_keys(data_dir: &Path) -> bool {
+    let has_owned_key = |state: &SavedState| {
+        state.entries.iter().any(|(key, _)| !key.as_str().starts_with(Key::RESERVED_PREFIX))
+    };
+    may_have(data_dir, has_owned_key) || Installation::new(data_dir, None, None).has_shared_keys()
 }
 
 /// The contents of the file, or the same facts about a node that wants to use the directory.
@@ -51,18 +54,20 @@ impl InstallationRecord {
     fn parse(text: &str) -> Self {
         let values = |name| text.lines().filter_map(move |line| line.strip_prefix(name)).map(str::trim);
         Self {
-            encryption: values("encryption ").find_map(|mode| mode.parse().ok()).unwrap_or(Encryption::Off),
+            // The strictest mode makes a damaged file admit only the keys that it still lists.
+            encryption: values("encryption ").find_map(|mode| mode.parse().ok()).unwrap_or(Encryption::On),
             is_loopback_only: values("loopback").next().is_some(),
             fingerprints: values("key ").map(str::to_owned).collect(),
         }
     }
 
-    /// Encryption may be turned on at once, but it is turned off by way of `accept`.
+    /// On a network, running without encryption is an installation of its own, which `accept` leads into and out of.
     fn recognises(&self, node: &Self) -> bool {
         if node.fingerprints.is_empty() {
             return self.encryption != Encryption::On;
         }
-        self.encryption == Encryption::Off
+        let may_take_first_key = self.is_loopback_only || node.encryption == Encryption::Accept;
+        (self.encryption == Encryption::Off && may_take_first_key)
             || node.fingerprints.iter().any(|key| self.fingerprints.contains(key))
     }
 
@@ -101,11 +106,6 @@ impl Installation {
     pub(crate) fn new(data_dir: &Path, root: Option<&Path>, adopted_key: Option<String>) -> Self {
         let root = root.unwrap_or(data_dir).to_owned();
         Self { data_dir: data_dir.to_owned(), root, adopted_key, saved: Mutex::default() }
-    }
-
-    /// Returns whether the directory exists, so that a node may depend on it.
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.root.exists()
     }
 
     /// Fails if `node` may not use the directory, and otherwise returns what the file should hold. Changes nothing.
@@ -176,7 +176,7 @@ impl Installation {
             if leaves_loopback && self.has_shared_keys() {
                 return Err(Error::LoopbackStore { path, fingerprint });
             }
-            let has_state = !leaves_loopback && (self.has_shared_keys() || self.has_keys_or_peers());
+            let has_state = !leaves_loopback && (self.has_shared_keys() || self.has_peers());
             if has_state || (!saved.recognises(node) && self.has_running_sibling()) {
                 return Err(Error::OtherInstallation { path, fingerprint });
             }
@@ -240,15 +240,12 @@ impl Installation {
         )
     }
 
-    fn has_keys_or_peers(&self) -> bool {
-        let has_owned_key = |state: &SavedState| {
-            state.entries.iter().any(|(key, _)| !key.as_str().starts_with(Key::RESERVED_PREFIX))
-        };
+    fn has_peers(&self) -> bool {
         self.data_dirs().iter().any(|dir| {
             let bytes = fs::read(dir.join(PEER_ADDRESSES_FILE)).unwrap_or_default();
             let peers =
                 file_formats::decode_checksummed_file(&bytes).and_then(file_formats::decode_peer_addresses);
-            peers.is_some_and(|peers| !peers.is_empty()) || may_have(dir, has_owned_key)
+            peers.is_some_and(|peers| !peers.is_empty())
         })
     }
 

@@ -120,6 +120,10 @@ impl KeyringManager<'_> {
         locked_out
     }
 
+    pub(super) fn has_key(&self, base64: &str) -> Result<bool, Error> {
+        Ok(self.encryptor.as_ref().ok_or(Error::NoKeys)?.has_key(base64))
+    }
+
     pub(super) fn begin_key_file_reload(&self) -> Option<KeyFileReload> {
         self.encryptor.as_ref().and_then(Encryptor::begin_reload)
     }

@@ -236,6 +236,11 @@ pub async fn reload_keys_and_check_peers(
     Ok((true, node.inspect_state(|view| view.key_lockout_warning()).await?))
 }
 
+/// Returns whether `base64` is one of the node's encryption keys. Fails with [`Error::NoKeys`] if it has none.
+pub async fn is_current_key(node: &Node, base64: String) -> Result<bool, Error> {
+    node.run_in_driver(move |driver, _| driver.keyring_manager().has_key(&base64)).await?
+}
+
 /// Writes the files again that a start needs after a rotation, if they have been deleted. The node would do so within
 /// five seconds anyway, and it reports a failure among its warnings.
 pub async fn restore_key_files(node: &Node) -> Result<(), Error> {

@@ -133,6 +133,10 @@ impl Encryptor {
         match self.0 {}
     }
 
+    pub(crate) fn has_key(&self, _: &str) -> bool {
+        match self.0 {}
+    }
+
     pub(crate) fn unknown_peer_key_fingerprint(&self, _: Moment, _: Duration) -> Option<String> {
         match self.0 {}
     }

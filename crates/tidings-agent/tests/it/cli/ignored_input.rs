@@ -23,26 +23,28 @@ fn encryption_without_a_key_is_refused_and_its_absence_is_shown() {
 
 #[test]
 fn a_setting_that_needs_another_causes_a_warning() {
+    let dir = TempDir::new().unwrap();
+    fs::write(dir.path().join("secret"), tidings::config::random_key().unwrap()).unwrap();
     let warnings = |flags: &str| {
         let args: Vec<_> = "config show --name a".split(' ').chain(flags.split(' ')).collect();
         let mut command = tidings_command();
+        command.current_dir(dir.path());
         let output =
             CommandOutput::from(command.env("TIDINGS_ENCRYPTION", "off").args(args).output().unwrap());
         assert_eq!(output.exit_code, Some(0), "{flags}: {}", output.stderr);
         output.stderr
     };
     for (flags, expected, remedy) in [
-        ("--key-file /dev/null", "traffic is not encrypted", ("--encryption off", "--encryption on")),
-        ("--api-token-for writes", "without api_token_file", ("--ui on", "--api-token-file /dev/null")),
+        ("--key-file secret", "traffic is not encrypted", ("--encryption off", "--encryption on")),
+        ("--api-token-for writes", "without api_token_file", ("--ui on", "--api-token-file secret")),
         ("--api-host a", "without a TCP address", ("--api unix:/a", "--api 127.0.0.1:1")),
-        ("--renamed-from b", "without data_dir", ("--data-dir off", "--data-dir /a")),
-        ("--leave-on-terminate off", "without data_dir", ("--data-dir off", "--data-dir /a")),
+        ("--renamed-from b", "without data_dir", ("--data-dir off", "--data-dir a")),
+        ("--leave-on-terminate off", "without data_dir", ("--data-dir off", "--data-dir a")),
         ("--ready-alone-after 5s", "without seed", ("--data-dir off", "--seed a")),
         ("--rumor-datagrams 9", "while rumors is off", ("--rumors off", "--rumors ring")),
         ("--topic-keys 9", "only 8 takes effect", ("--max-keys 16", "--max-keys 18")),
         ("--topic-bytes 1MiB", "only 512KiB takes effect", ("--max-bytes 1MiB", "--max-bytes 2MiB")),
         ("--forget-after 6s", "nodes are kept for 1m", ("--interval 1s", "--interval 100ms")),
-        ("--encryption on", "cannot read key_file /nope", ("--key-file /nope", "--key-file /dev/null")),
         #[cfg(feature = "consul")]
         ("--consul-datacenter a", "without consul", ("--consul off", "--consul 127.0.0.1:1")),
         #[cfg(feature = "cassandra")]

@@ -61,7 +61,6 @@ fn likely_mistakes_are_accepted_with_a_warning() {
     for (key, text, expected, warning) in [
         ("data_dir", "$HOME/data", json!("$HOME/data"), "variables are not expanded"),
         ("forget_after", "1M", json!("730h 33m 36s"), "means months"),
-        ("seed", "10.0.0.777:1", json!(["10.0.0.777:1"]), "not a valid IP address"),
         ("cluster", "“shop”", json!("“shop”"), "typographic quote"),
         ("allow_requests", "a，b", json!(["a，b"]), "type `,` instead"),
         ("max_bytes", "8", json!("8B"), "is in bytes"),
@@ -70,6 +69,9 @@ fn likely_mistakes_are_accepted_with_a_warning() {
             assert_eq!(value_and_origin(&output, key).0, expected);
             assert!(output.stderr.contains(warning), "{key}: {}", output.stderr);
         }
+    }
+    for output in show_from_each_source("seed", "10.0.0.777:1") {
+        output.assert_failed(2, "not a valid IP address");
     }
 }
 
@@ -83,9 +85,9 @@ fn a_port_without_an_address_means_loopback() {
     assert_eq!(run_tidings(&["members", "--api", &api]).exit_code, Some(0));
     assert!(show_file("dns = ':8600'").stderr.contains("loopback only"));
 
-    let output = ConfigFile::new("api = '10.0.0.7:1'\napi_token_for = 'none'")
+    let output = ConfigFile::new("api = '0.0.0.0:1'\napi_token_for = 'none'")
         .show_config(&SHOW_FLAGS, &[("TIDINGS_API", ":1")]);
-    assert_eq!(value_and_origin(&output, "api").0, "10.0.0.7:1");
+    assert_eq!(value_and_origin(&output, "api").0, "0.0.0.0:1");
 }
 
 #[test]

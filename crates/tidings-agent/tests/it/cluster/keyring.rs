@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run_failing_agent, run_tidings, wait_for_log};
+use crate::harness::{Agent, http_request, run_failing_agent, run_tidings, wait_for_log};
 
 /// Writes a key file that only its owner may read, and returns its path. Each agent needs its own file.
 pub(crate) fn write_key_file(dir: &TempDir, name: &str, keys: &[&str]) -> String {
@@ -189,12 +189,12 @@ fn keyring_errors_are_reported_and_listings_reveal_no_keys() {
         .run_cli(&["keyring", "use", "no-such-file"])
         .assert_failed(2, "cannot read encryption keys from no-such-file");
 
-    // Other machines could use this API without a token, so it refuses to change keys.
+    // Other machines could use this API without a token, so it changes keys only for a client that has one.
     let exposed_agent =
         Agent::start("open", &["--api", "0.0.0.0:0", "--api-token-for", "none", "--key-file", &key_file]);
     let api = format!("127.0.0.1:{}", exposed_agent.api_address.port());
-    run_tidings(&["keyring", "install", &key_file, "--api", &api])
-        .assert_failed(1, "refuses to change encryption keys");
+    http_request(api.parse().unwrap(), "PUT /v1/keyring HTTP/1.1", &["Host: localhost"], b"")
+        .assert_problem_json(403, "no-current-key");
     let list_output = run_tidings(&["keyring", "list", "--api", &api]);
     assert_eq!(list_output.exit_code, Some(0), "{}", list_output.stderr);
     assert!(!list_output.stdout.contains(fs::read_to_string(&key_file).expect("a key").trim()));
@@ -302,9 +302,15 @@ fn key_rotation_does_not_lock_out_a_departed_node() {
     first_agent.run_cli_ok(&["keyring", "install", &new_key_file]);
     first_agent.run_cli(&["keyring", "use", &new_key_file]).assert_failed(1, &key_lockout_message("api-2"));
     let new_fingerprint = key_fingerprints(&first_agent, "api-1").pop().expect("the new key");
-    first_agent
-        .request("PUT", &format!("/v1/keyring/{new_fingerprint}"), b"")
-        .assert_problem_json(409, "locked-out");
+    let headers =
+        ["Host: localhost", &format!("Tidings-Key: {}", fs::read_to_string(&new_key_file).unwrap().trim())];
+    http_request(
+        first_agent.api_address,
+        &format!("PUT /v1/keyring/{new_fingerprint} HTTP/1.1"),
+        &headers,
+        b"",
+    )
+    .assert_problem_json(409, "locked-out");
 
     let second_agent = Agent::start_with_seed("api-2", &first_agent, &["--key-file", &second_key_file]);
     wait_for_all_keyrings(&first_agent, |keys| keys.len() == 2);

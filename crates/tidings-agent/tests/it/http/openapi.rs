@@ -289,20 +289,26 @@ fn exercise_service_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
 fn exercise_keyring_routes(client: &mut OpenApiValidatingClient, ann: &Agent, new_key: &str) {
     let keyrings = client.request(ann, 200, "GET /v1/keyring", b"").json();
     let old_fingerprint = keyrings[0]["keys"][0].as_str().expect("a fingerprint").to_owned();
-    let keyrings = client.request(ann, 200, "PUT /v1/keyring", new_key.as_bytes()).json();
+    client.request(ann, 403, "PUT /v1/keyring", new_key.as_bytes());
+    let old_key = fs::read_to_string(keyrings[0]["key_file"].as_str().expect("a path")).expect("a key");
+    let mut change = |key: &str, status, request: &str, body: &[u8]| {
+        let headers = ["Host: localhost", &format!("Tidings-Key: {}", key.trim())];
+        client.request_with_headers(ann, status, request, &headers, body)
+    };
+    let keyrings = change(&old_key, 200, "PUT /v1/keyring", new_key.as_bytes()).json();
     let new_fingerprint = keyrings[0]["keys"][1].as_str().expect("a fingerprint").to_owned();
     let wait_for_keyrings = |keys: &[&str]| {
         let keys = json!(keys);
         ann.poll_json_until("/v1/keyring", |keyrings| (0..2).all(|node| keyrings[node]["keys"] == keys));
     };
     wait_for_keyrings(&[&old_fingerprint, &new_fingerprint]);
-    client.request(ann, 200, &format!("PUT /v1/keyring/{new_fingerprint}?force=false"), b"");
+    change(new_key, 200, &format!("PUT /v1/keyring/{new_fingerprint}?force=false"), b"");
     wait_for_keyrings(&[&new_fingerprint, &old_fingerprint]);
-    client.request(ann, 200, &format!("DELETE /v1/keyring/{old_fingerprint}"), b"");
-    client.request(ann, 409, "PUT /v1/keyring/00000000", b"");
-    client.request(ann, 404, "PUT /v1/keyring/00000000?force=true", b"");
-    client.request(ann, 400, "PUT /v1/keyring", b"no key");
-    client.request(ann, 400, &format!("PUT /v1/keyring/{new_fingerprint}?force=perhaps"), b"");
+    change(new_key, 200, &format!("DELETE /v1/keyring/{old_fingerprint}"), b"");
+    change(new_key, 409, "PUT /v1/keyring/00000000", b"");
+    change(new_key, 404, "PUT /v1/keyring/00000000?force=true", b"");
+    change(new_key, 400, "PUT /v1/keyring", b"no key");
+    change(new_key, 400, &format!("PUT /v1/keyring/{new_fingerprint}?force=perhaps"), b"");
 }
 
 fn exercise_member_routes(client: &mut OpenApiValidatingClient, ann: &Agent, mut bob: Agent) {

@@ -167,9 +167,8 @@ fn flags_environment_and_file_each_support_every_setting() {
     for omitted_key in ["seed", "neighbour"] {
         let given_settings: Vec<_> = settings.into_iter().filter(|(key, _)| *key != omitted_key).collect();
         for (layer, output) in show_config_per_source(&given_settings) {
-            assert_eq!(output.exit_code, Some(0));
             // None of the files exists.
-            assert!(output.stderr.lines().all(|line| line.contains("cannot read")), "{}", output.stderr);
+            assert!(output.stderr.starts_with("error: the token file"), "{}", output.stderr);
             let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
             // Services can be defined only in the file.
@@ -606,7 +605,7 @@ fn rejects_incomplete_tls_and_token_settings() {
         }
     }
     let https_flags = ["--name", "a", "--api", "https://127.0.0.1:1", "--api-cert", "c", "--api-key", "k"];
-    assert_eq!(show_config(&https_flags, &[]).exit_code, Some(0));
+    assert!(show_config(&https_flags, &[]).stderr.starts_with("error: the certificate file c"));
     assert_eq!(
         show_config(&["--name", "a"], &[("TIDINGS_API_CA", "ca.pem")]).stderr,
         "",

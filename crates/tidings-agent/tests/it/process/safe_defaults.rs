@@ -14,8 +14,12 @@ use crate::harness::process::captured_stderr;
 use crate::harness::{Agent, CommandOutput, tidings_command};
 
 mod data_dir;
+#[cfg(target_os = "linux")]
+mod hostnames;
 mod installations;
 mod joining;
+mod secrets;
+mod start_check;
 mod tokens;
 
 const ON_NETWORK: [&str; 2] = ["--advertise", "192.0.2.1:8434"];

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Extension, State};
+use axum::extract::{FromRequestParts, State};
 use axum::http::Uri;
+use axum::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::Member;
-use tidings::internal::{MalformedText, decode_text};
-use tidings_api::bodies::{self, KeyringBody};
+use tidings::internal::{MalformedText, decode_text, is_current_key};
+use tidings_api::bodies::{self, CURRENT_KEY_HEADER, KeyringBody};
 
 use crate::http::access_control::ConnectionKind;
 use crate::http::extractors::{PathParams, parse_query};
@@ -51,10 +52,9 @@ pub(crate) async fn list_keyrings(
 /// Handles `PUT /v1/keyring`: installs the keys from the key file in the body on all nodes.
 pub(crate) async fn install_encryption_keys(
     State(state): State<Arc<AppState>>,
-    Extension(connection_kind): Extension<ConnectionKind>,
+    _: MayChangeKeys,
     body: Body,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_keyring_change(connection_kind)?;
     let bytes = read_body_within(body, MAX_KEY_FILE_BYTES).await.ok_or_else(|| {
         let detail = format!("the request body is incomplete or larger than {MAX_KEY_FILE_BYTES} bytes");
         Problem::new(ProblemKind::TooLarge, detail, "send the contents of a key file as the request body")
@@ -67,11 +67,10 @@ pub(crate) async fn install_encryption_keys(
 /// Handles `PUT /v1/keyring/{key}`: makes all nodes encrypt with this key.
 pub(crate) async fn activate_encryption_key(
     State(state): State<Arc<AppState>>,
-    Extension(connection_kind): Extension<ConnectionKind>,
+    _: MayChangeKeys,
     PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_keyring_change(connection_kind)?;
     state.node.use_key(fingerprint, parse_query::<ForceParams>(&uri)?.force).await?;
     member_keyrings(&state).await.map(Json)
 }
@@ -79,11 +78,10 @@ pub(crate) async fn activate_encryption_key(
 /// Handles `DELETE /v1/keyring/{key}`: removes this key from all nodes.
 pub(crate) async fn remove_encryption_key(
     State(state): State<Arc<AppState>>,
-    Extension(connection_kind): Extension<ConnectionKind>,
+    _: MayChangeKeys,
     PathParams(fingerprint): PathParams<String>,
     uri: Uri,
 ) -> Result<Json<Vec<KeyringBody>>, Problem> {
-    state.authorize_keyring_change(connection_kind)?;
     state.node.remove_key(fingerprint, parse_query::<ForceParams>(&uri)?.force).await?;
     member_keyrings(&state).await.map(Json)
 }
@@ -92,6 +90,8 @@ async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> 
     let members = state.node.members().await?;
     let mut node_descriptions = state.node.descriptions().await?;
     let own_keys_since = node_descriptions.get(state.node.name()).map(|description| description.keys_since);
+    let access = state.access_control();
+    let key_file = access.key_file.as_ref().filter(|_| !access.has_tokens());
     let to_body = |Member { name, standing: member_state, .. }: Member| {
         let description = node_descriptions.remove(&name).unwrap_or_default();
         KeyringBody {
@@ -101,18 +101,22 @@ async fn member_keyrings(state: &AppState) -> Result<Vec<KeyringBody>, Problem> 
             // A failure to save an earlier keyring change says nothing about the latest one.
             save_failed: description.keys_save_failed && Some(description.keys_since) == own_keys_since,
             keys: description.keys,
+            key_file: key_file.filter(|_| name == *state.node.name()).map(|file| file.display().to_string()),
         }
     };
     Ok(members.into_iter().map(to_body).collect())
 }
 
-impl AppState {
-    /// Refuses a change to the encryption keys if a third party could have read or sent the request.
-    ///
-    /// A request could be read if it came from another machine over plain HTTP. Anyone could have sent it if
-    /// it came over TCP while other machines can use the API without a token.
-    fn authorize_keyring_change(&self, connection_kind: ConnectionKind) -> Result<(), Problem> {
-        let access = self.access_control();
+/// An extractor that refuses a change of the encryption keys if a third party could have read or sent the request.
+///
+/// Whoever installs a key can join the cluster from anywhere, so access to an API without tokens is not enough.
+pub(crate) struct MayChangeKeys;
+
+impl FromRequestParts<Arc<AppState>> for MayChangeKeys {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<AppState>) -> Result<Self, Problem> {
+        let connection_kind = parts.extensions.get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
         if connection_kind == ConnectionKind::PlaintextRemote {
             let fix = "send the request over HTTPS, or from the agent's own machine";
             return Err(Problem::new(
@@ -121,14 +125,19 @@ impl AppState {
                 fix,
             ));
         }
-        if connection_kind != ConnectionKind::UnixSocket && access.is_exposed_without_token(&self.api_address)
-        {
-            let fix = "set `api_token_file` on the agent to require a token, or connect through the \
-                 agent's Unix socket";
-            let detail = "the agent refuses to change encryption keys, because other machines can use its \
-                 API without a token";
-            return Err(Problem::new(ProblemKind::WriteRefused, detail, fix));
+        // The middleware has already checked the token.
+        if connection_kind == ConnectionKind::UnixSocket || state.access_control().has_tokens() {
+            return Ok(Self);
         }
-        Ok(())
+        let key = parts.headers.get(CURRENT_KEY_HEADER).and_then(|value| value.to_str().ok());
+        if is_current_key(&state.node, key.unwrap_or_default().to_owned()).await? {
+            return Ok(Self);
+        }
+        Err(Problem::new(
+            ProblemKind::MissingKey,
+            "this agent has no API token, so a change of its encryption keys needs one of the current keys",
+            "run `tidings keyring` on the agent's machine, as a user who can read its key file; over HTTP, send a \
+             line of that file in the header `Tidings-Key`",
+        ))
     }
 }

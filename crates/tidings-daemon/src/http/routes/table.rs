@@ -37,9 +37,9 @@ use crate::http::handlers::{
     topics, ui,
 };
 use crate::http::problem_details::ProblemKind::{
-    self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, NoLiveInstance, NoSuchKey,
-    NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, OverLimit, Overloaded,
-    OwnerTimeout, QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict,
+    self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, MissingKey, NoLiveInstance,
+    NoSuchKey, NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, OverLimit,
+    Overloaded, OwnerTimeout, QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict,
     SharedKeysUnknown, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::request_body::limit_ignored_body;
@@ -57,7 +57,7 @@ const REMOTE_KEY_WRITE_PROBLEM_KINDS: &[ProblemKind] = &[NoSuchNode, WriteRefuse
 const REGISTRATION_PROBLEM_KINDS: &[ProblemKind] =
     &[InvalidService, NoSuchService, RateLimited, InsufficientStorage, NodeLeaving];
 /// The kinds of error response for a change to the encryption keys.
-const KEYRING_PROBLEM_KINDS: &[ProblemKind] = &[WriteRefused, NoSuchKey, WouldLockOutNodes];
+const KEYRING_PROBLEM_KINDS: &[ProblemKind] = &[WriteRefused, MissingKey, NoSuchKey, WouldLockOutNodes];
 /// The maximum number of key listings that are built at once. A listing keeps one of the agent's two worker
 /// threads busy, and the other thread has to stay free for gossip.
 const MAX_CONCURRENT_KEY_LISTINGS: usize = 1;

@@ -59,7 +59,7 @@ const NEW_CLUSTER_NAME: &str = "name = 'ann'\ncluster = 'second'";
 fn command_departs_before_it_restarts_under_a_new_node_name() {
     let pair = Pair::start();
     pair.configure("name = 'bob'\ncluster = 'first'");
-    pair.run_cli(&["restart"]).assert_failed(1, "its data directory belongs to ann");
+    pair.run_cli(&["restart"]).assert_failed(1, "belongs to a different node, ann");
 
     pair.configure(NEW_NODE_NAME);
     let output = pair.run_cli(&["restart"]);

@@ -67,8 +67,13 @@ fn agent_refuses_to_run_if_its_default_directory_cannot_be_created() {
 #[test]
 fn renamed_node_does_not_start_over_in_an_empty_directory() {
     let machine = Machine::new();
-    fs::create_dir_all(machine.default_data_dir().with_file_name("old")).unwrap();
-    machine.assert_refuses(&["--renamed-from", "old"], &["shop/old", "move it to"]);
+    let mut command = tidings_command();
+    command.env("XDG_STATE_HOME", machine.path("state")).env("TIDINGS_CLUSTER", "shop");
+    command.args(["agent", "--name", "old", "--listen", "127.0.0.1:0", "--api", "127.0.0.1:0"]);
+    write_everything(&Agent::spawn("old", command));
+    for args in [&["--renamed-from", "old"][..], &[]] {
+        assert_eq!(machine.start(args).run_cli_ok(&["get", "api-1", "color"]).trim(), "green");
+    }
 }
 
 #[test]

@@ -40,16 +40,48 @@ fn directory_refuses_another_key_unless_that_key_is_adopted() {
 }
 
 #[test]
-fn first_key_may_be_a_mistake_until_the_directory_has_data() {
+fn first_key_may_be_a_mistake_until_the_node_has_met_a_peer() {
     let machine = Machine::new();
     for file in ["mistake", "keys"] {
         machine.new_key_file(file);
     }
-    stop(machine.start(&["--key-file", "mistake"]));
-    let agent = machine.start(&["--key-file", "keys"]);
+    let agent = machine.start(&["--key-file", "mistake"]);
     agent.run_cli_ok(&["set", "color", "green"]);
+    agent.run_cli_ok(&["service", "register", "web", "--address", ":8080"]);
+    stop(agent);
+    let agent = machine.start(&["--key-file", "keys"]);
+    assert_eq!(agent.run_cli_ok(&["get", "api-1", "color"]), "green");
+
+    let key_file = machine.path("keys").display().to_string();
+    let _peer = Agent::start_with_seed("peer", &agent, &["--cluster", "shop", "--key-file", &key_file]);
+    agent.wait_for_live_members(2);
     stop(agent);
     machine.assert_refuses(&["--key-file", "mistake"], &[OTHER_INSTALLATION]);
+}
+
+#[test]
+fn unencrypted_network_is_an_installation_of_its_own() {
+    let machine = Machine::new();
+    let production = machine.new_key_file("production");
+    write_url(machine.start(&[&ON_NETWORK[..], &["--encryption", "off"]].concat()));
+    let encrypted = [&ON_NETWORK[..], &["--key-file", "production"]].concat();
+    machine.assert_refuses(&encrypted, &[OTHER_INSTALLATION, &production]);
+    assert_has_url(machine.start(&[&encrypted[..], &["--adopt-key", &production]].concat()));
+}
+
+#[test]
+fn damaged_record_accepts_no_key_by_itself() {
+    let machine = Machine::new();
+    machine.new_key_file("staging");
+    let production = machine.new_key_file("production");
+    write_url(machine.start(&["--key-file", "staging"]));
+    for damage in ["", "\0\0\0\0", "encrypt"] {
+        fs::write(machine.default_data_dir().join("installation"), damage).unwrap();
+        machine
+            .assert_refuses(&["--key-file", "production", "--encryption", "accept"], &[OTHER_INSTALLATION]);
+        machine.assert_refuses(&[], &[OTHER_INSTALLATION]);
+    }
+    assert_has_url(machine.start(&["--key-file", "production", "--adopt-key", &production]));
 }
 
 /// A node that was down during a rotation is in the same position as the backup.
@@ -102,6 +134,7 @@ fn encryption_is_turned_on_and_off_without_adoption() {
     let on_network = |args: &[&str]| machine.start(&[&ON_NETWORK[..], args].concat());
     machine.new_key_file("keys");
     write_url(on_network(&["--encryption", "off"]));
+    assert_has_url(on_network(&["--key-file", "keys", "--encryption", "accept"]));
     machine.write_secret("tidings.toml", "key_file = 'keys'");
     let agent = on_network(&["--config", "tidings.toml"]);
     machine.write_secret("tidings.toml", "key_file = 'keys'\nencryption = 'accept'");
@@ -139,7 +172,9 @@ fn empty_store_and_directory_of_an_earlier_release_enter_a_network() {
         } else {
             stop(agent);
         }
-        let agent = machine.start(&[&ON_NETWORK[..], &["--key-file", "keys"]].concat());
+        // Nothing shows whether the earlier release ran on a network.
+        let mode = if is_from_earlier_release { "accept" } else { "on" };
+        let agent = machine.start(&[&ON_NETWORK[..], &["--key-file", "keys", "--encryption", mode]].concat());
         assert_eq!(agent.run_cli_ok(&["get", "api-1", "color"]).trim(), "green");
     }
 }

@@ -1,9 +1,8 @@
 //! Tests that a token protects reads too, and that an open port needs one.
 
-use std::fs;
 use std::net::SocketAddr;
 
-use super::{Machine, stop};
+use super::Machine;
 use crate::harness::{HttpResponse, http_request};
 
 const TOKEN: &str = "the-token-that-can-write";
@@ -102,14 +101,4 @@ fn reload_does_not_take_the_token_off_a_port_that_stays_open() {
     machine.write_secret("tidings.toml", "key_file = 'keys'\napi = '127.0.0.1:0'");
     assert!(request(api, "POST /v1/reload", TOKEN).body.contains("without a token"));
     assert_eq!(request(api, "GET /v1/status", "").status, 401);
-}
-
-#[test]
-fn directory_of_an_earlier_release_needs_a_choice_about_its_readers() {
-    let machine = machine_with_secrets();
-    stop(machine.start(&WITH_TOKEN));
-    fs::remove_file(machine.default_data_dir().join("installation")).unwrap();
-    machine.assert_refuses(&WITH_TOKEN, &["api_token_for = \"all\"", "api_token_for = \"writes\""]);
-    let agent = machine.start(&[&WITH_TOKEN[..], &["--api-token-for", "writes"]].concat());
-    assert_eq!(request(agent.api_address, "GET /v1/status", "").status, 200);
 }

@@ -9,7 +9,7 @@ RUN bash deploy/licences >COPYRIGHT
 FROM debian:bookworm-slim
 # HTTPS health checks need the certificate authorities.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
-RUN useradd --system --uid 10001 tidings && install -d -m 700 -o tidings -g tidings /var/lib/tidings
+RUN useradd --system --uid 10001 tidings && install -d -m 700 -o tidings -g tidings /var/lib/tidings /var/lib/tidings-secrets
 COPY --from=build /src/target/release/tidings /usr/local/bin/tidings
 COPY --from=build /src/COPYRIGHT /usr/share/doc/tidings/copyright
 USER 10001

@@ -12,7 +12,6 @@ mod merges;
 mod offers;
 mod page_fetch;
 mod page_server;
-mod previous_release;
 mod pull;
 mod readiness;
 mod reassembly;
@@ -35,7 +34,6 @@ pub use self::history::{SharedChange, SharedHistory};
 use self::merges::{Merge, Merges, Origin, SLICE_LEN};
 use self::offers::{MAX_OFFER_BYTES, MAX_OFFERED_VALUE_LEN, Offers};
 use self::page_server::PageServer;
-use self::previous_release::PreviousRelease;
 use self::readiness::Readiness;
 use self::reassembly::Reassembly;
 use self::saves::Saves;
@@ -84,7 +82,6 @@ pub(crate) struct Participant {
     owed_receipts: Vec<(NodeId, WriteRange, u64)>,
     anti_entropy: AntiEntropy,
     server: PageServer,
-    previous_release: PreviousRelease,
     /// What the other nodes say about themselves, whatever their member state.
     peers: BTreeMap<NodeId, Announcement>,
     survey: Survey,
@@ -123,8 +120,7 @@ impl Participant {
             merges: Merges::new(now.wall),
             next_slice_at: None,
             is_compacting: false,
-            // Compacting would rule out a rollback.
-            max_named_tombstones: MAX_NAMED_TOMBSTONES.max(previous_release::limit(config).keys),
+            max_named_tombstones: MAX_NAMED_TOMBSTONES,
             saves: Saves::new(config.durable),
             confirmations: Confirmations::new(random),
             offers: Offers::new(now.moment),
@@ -134,7 +130,6 @@ impl Participant {
             owed_receipts: Vec::new(),
             anti_entropy: AntiEntropy::default(),
             server: PageServer::default(),
-            previous_release: PreviousRelease::default(),
             peers: BTreeMap::new(),
             survey: Survey::default(),
             contacts: Vec::new(),
@@ -159,7 +154,7 @@ impl Participant {
         let Some(endpoint) = cluster.endpoint(id) else { return };
         let announcement = Announcement::read(endpoint.replica());
         self.peers.insert(id, announcement);
-        if announcement.header.is_none_or(|header| !header.can_pull) {
+        if announcement.header.is_none() {
             self.reviewed_in = None;
             self.has_news = true;
         }
@@ -287,7 +282,6 @@ impl Participant {
             can_pull: true,
             is_ready_holder: self.readiness.is_ready_holder(),
             is_available: !self.is_leaving && !self.saves.is_failing(),
-            has_outgrown_previous_release: self.previous_release.is_outgrown,
             digest: self.published_digest.0,
         }
     }

@@ -422,10 +422,9 @@ fn classify_shared_error(cause: &SharedError) -> ProblemKind {
     match cause {
         SharedError::Name => ProblemKind::InvalidKey,
         SharedError::ValueTooLong { .. } => ProblemKind::TooLarge,
-        SharedError::Full { .. }
-        | SharedError::NoNewNames { .. }
-        | SharedError::PreviousRelease { .. }
-        | SharedError::Disk => ProblemKind::InsufficientStorage,
+        SharedError::Full { .. } | SharedError::NoNewNames { .. } | SharedError::Disk => {
+            ProblemKind::InsufficientStorage
+        }
         SharedError::Leaving => ProblemKind::NodeLeaving,
         SharedError::Disabled
         | SharedError::NotJoined

@@ -5,6 +5,7 @@
 
 mod state_transfer_warnings;
 mod state_usage;
+mod unsupported_peers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -323,6 +324,7 @@ impl DriverStateView<'_> {
         warnings.extend(self.starvation_warning());
         warnings.extend(self.network_link_warnings(unresponsive));
         warnings.extend(self.missing_nodes_warning());
+        warnings.extend(unsupported_peers::unsupported_peers_warning(self.core, self.now.moment));
         warnings.extend(self.core.contested_names(self.now.moment).iter().map(describe_contested_name));
         warnings.extend(self.rejected_datagram_warnings(dropped));
         warnings.extend(self.key_mismatch_warning(dropped));

@@ -11,9 +11,6 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::NoNewNames { .. } => {
             "reuse a deleted name, or move the keys to a new store (see docs/shared-keys.md, \"Start a new store\")"
         }
-        SharedError::PreviousRelease { .. } => {
-            "upgrade those nodes first; if they are gone for good, remove each with `tidings remove`"
-        }
         SharedError::Overgrown => "delete keys at another node, and then restart this one",
         SharedError::Founding => "try again later, or check the node's seeds",
         SharedError::NotJoined => {

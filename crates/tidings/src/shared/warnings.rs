@@ -41,7 +41,6 @@ impl SharedWarnings {
             incompleteness_warning(&status).filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
             size_warning(&status),
             names_warning(&status),
-            left_behind_warning(&status),
             status.is_disk_failing.then(|| disk_warning.to_owned()),
         ];
         warnings.into_iter().flatten().collect()
@@ -79,17 +78,6 @@ fn names_warning(&SharedStatus { names, max_names, .. }: &SharedStatus) -> Optio
         format!(
             "the shared keys have had {names} of the {max_names} names that a store takes in its life: reuse names, or \
              see docs/shared-keys.md, \"Start a new store\""
-        )
-    })
-}
-
-fn left_behind_warning(status: &SharedStatus) -> Option<String> {
-    let names: Vec<_> = status.left_behind.iter().map(ToString::to_string).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the shared keys have outgrown Tidings 0.1.5, so they are missing or incomplete on {}: upgrade or remove \
-             those nodes",
-            names.join(", ")
         )
     })
 }

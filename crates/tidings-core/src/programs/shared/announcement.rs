@@ -12,7 +12,6 @@ const HAS_LOST_MAP: u8 = 8;
 const CAN_PULL: u8 = 16;
 const IS_READY_HOLDER: u8 = 32;
 const IS_AVAILABLE: u8 = 64;
-const HAS_OUTGROWN_PREVIOUS_RELEASE: u8 = 128;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Announcement {
@@ -33,13 +32,11 @@ pub(super) struct Header {
     pub has_disk: bool,
     /// Whether the node found its saved store damaged, and has no other copy yet.
     pub has_lost_map: bool,
-    /// Whether the node understands the store's messages, which the previous release does not.
+    /// Whether the node understands the store's messages. Release 0.2.0 takes a node without this for 0.1.5.
     pub can_pull: bool,
     pub is_ready_holder: bool,
     /// Whether the node is staying, and can save.
     pub is_available: bool,
-    /// Whether the node's store has left nodes of the previous release behind.
-    pub has_outgrown_previous_release: bool,
     /// A recent digest of a node that is not ready, unless its store is empty.
     pub digest: Option<u64>,
 }
@@ -70,14 +67,13 @@ impl Header {
             (CAN_PULL, self.can_pull),
             (IS_READY_HOLDER, self.is_ready_holder),
             (IS_AVAILABLE, self.is_available),
-            (HAS_OUTGROWN_PREVIOUS_RELEASE, self.has_outgrown_previous_release),
         ];
         let mut bytes = vec![flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()];
         bytes.extend(self.digest.into_iter().flat_map(u64::to_be_bytes));
         bytes.into()
     }
 
-    fn decode(value: &Value) -> Option<Self> {
+    pub(super) fn decode(value: &Value) -> Option<Self> {
         let (flags, rest) = value.split_first()?;
         Some(Self {
             has_disk: flags & HAS_DISK != 0,
@@ -85,7 +81,6 @@ impl Header {
             can_pull: flags & CAN_PULL != 0,
             is_ready_holder: flags & IS_READY_HOLDER != 0,
             is_available: flags & IS_AVAILABLE != 0,
-            has_outgrown_previous_release: flags & HAS_OUTGROWN_PREVIOUS_RELEASE != 0,
             digest: rest.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)),
         })
     }

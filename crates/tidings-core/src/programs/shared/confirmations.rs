@@ -130,7 +130,7 @@ impl Confirmations {
         usize::try_from(self.applied - self.confirmed).unwrap_or(usize::MAX)
     }
 
-    pub(super) fn has_backlog(&self) -> bool {
+    fn has_backlog(&self) -> bool {
         self.backlog > self.confirmed
     }
 
@@ -150,14 +150,6 @@ impl Confirmations {
             }
         }
         self.advance_to(if range.after <= self.confirmed { range.last } else { 0 })
-    }
-
-    /// Confirms the pushed writes of which a peer `has` every record. Returns whether there were any.
-    pub(super) fn confirm_if(&mut self, has: impl Fn(&SharedRecord) -> bool) -> bool {
-        for write in self.recent.iter_mut().filter(|write| write.batch.records().all(&has)) {
-            write.stage = PushStage::Received;
-        }
-        self.advance_to(0)
     }
 
     fn advance_to(&mut self, number: u64) -> bool {

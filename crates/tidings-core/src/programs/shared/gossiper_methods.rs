@@ -134,14 +134,9 @@ impl Gossiper {
         let mut ranks: Vec<_> =
             headers.filter(|(_, header)| header.can_confirm()).map(|(id, header)| header.rank(id)).collect();
         ranks.sort_unstable();
-        let keepers =
-            ranks.into_iter().map(|(_, id)| id).chain(participant.previous_release.working_keepers());
-        let keepers: Vec<_> = keepers.take(WANTED_COPIES).collect();
+        let keepers: Vec<_> = ranks.into_iter().map(|(_, id)| id).take(WANTED_COPIES).collect();
         let needs_copies = !participant.store.is_empty() && !survey.live.is_empty();
         let wanted_count = if needs_copies { WANTED_COPIES.min(survey.live.len() + 1) } else { 0 };
-        let previous_release = &participant.previous_release;
-        let left_behind =
-            if previous_release.is_outgrown { previous_release.nodes.clone() } else { Vec::new() };
         let usage = participant.store.usage();
         Some(SharedStatus {
             not_ready: self.check_shared_ready().err(),
@@ -156,7 +151,6 @@ impl Gossiper {
             limit: to_size(StoreUsage::LIMIT),
             names: usage.names.cast_unsigned(),
             max_names: StoreUsage::LIMIT.names.cast_unsigned(),
-            left_behind: self.names_of(left_behind),
             is_overgrown: participant.merges.has_overflowed,
             is_disk_failing: participant.saves.is_failing(),
         })
@@ -207,7 +201,7 @@ impl Gossiper {
         });
     }
 
-    pub(super) fn names_of(&self, ids: Vec<NodeId>) -> Vec<NodeName> {
+    fn names_of(&self, ids: Vec<NodeId>) -> Vec<NodeName> {
         let endpoints = ids.into_iter().filter_map(|id| self.cluster().endpoint(id));
         let mut names: Vec<_> = endpoints.map(|endpoint| endpoint.name().clone()).collect();
         names.sort_unstable();

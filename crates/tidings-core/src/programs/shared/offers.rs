@@ -31,7 +31,7 @@ pub(super) struct Offers {
 }
 
 /// Returns how much of a node's state offers may take. Queries use the same allowance.
-pub(super) fn allowance(config: &Config) -> StateSize {
+fn allowance(config: &Config) -> StateSize {
     StateSize { keys: config.max_keys / 8, bytes: config.max_bytes / 8 }.times(3)
 }
 

@@ -1,7 +1,7 @@
 //! Decides when a node's store is complete enough to be read and written (SK8).
 
 use super::announcement::Mark;
-use super::survey::{Peer, Survey};
+use super::survey::Survey;
 use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::types::shared::store::SharedStore;
 use crate::types::time::Moment;
@@ -34,10 +34,6 @@ pub(super) enum Doubt {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Evidence {
     pub join_stage: JoinStage,
-    /// Whether the whole copy of a ready node of the previous release has arrived.
-    pub has_previous_copy: bool,
-    /// Whether this node's store is more than the nodes of the previous release can hold.
-    pub is_outgrown: bool,
     /// Whether a holder may exist that this node does not see.
     pub may_miss_holder: bool,
     pub has_overflowed: bool,
@@ -122,23 +118,14 @@ impl Readiness {
         if evidence.join_stage == JoinStage::Joining {
             return Completeness::Unknown;
         }
-        // A node of the previous release may have been left behind, so a holder that this node can pull from knows
-        // better, and so does one that says so.
-        let knows_better = |&Peer { header, is_neighbour, .. }: &Peer| {
-            header.has_outgrown_previous_release
-                || is_neighbour && (header.is_ready_holder || header.can_pull && !self.is_holder)
-        };
-        if self.has_whole_copy
-            || evidence.has_previous_copy && !evidence.is_outgrown && !survey.holders().any(knows_better)
-        {
+        if self.has_whole_copy {
             return Completeness::Whole;
         }
         if evidence.join_stage == JoinStage::Contacted {
             return Completeness::Unknown;
         }
         let has_same_store = |digest| digest == Some(store.digest()) || planted!(ReadyWithoutWaiting);
-        let mut awaited = survey.holders().filter(|holder| holder.header.can_pull || !evidence.is_outgrown);
-        if self.is_holder && awaited.all(|holder| has_same_store(holder.header.digest)) {
+        if self.is_holder && survey.holders().all(|holder| has_same_store(holder.header.digest)) {
             return Completeness::Whole;
         }
         let may_have_map = survey.holders().next().is_some()

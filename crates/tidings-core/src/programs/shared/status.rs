@@ -34,8 +34,6 @@ pub struct SharedStatus {
     pub names: usize,
     /// The number of names beyond which the store takes no new one.
     pub max_names: usize,
-    /// The nodes of the previous release that cannot follow the store, because it has outgrown their limits.
-    pub left_behind: Vec<NodeName>,
     /// Whether merges have taken the store so far beyond its limits that this node had to drop a record.
     pub is_overgrown: bool,
     /// Whether saving the store fails or hangs.

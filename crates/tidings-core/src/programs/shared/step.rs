@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::announcement::{HEADER_KEY, Mark, published_value, role_entry};
-use super::previous_release::ENDORSEMENTS_KEY;
 use super::readiness::Evidence;
 use super::survey::Survey;
 use super::{Circumstances, Participant, SharedState};
@@ -33,15 +32,12 @@ impl ProgramKernel<'_, SharedState> {
             let is_new_round = std::mem::replace(&mut participant.round, round) != round;
             let has_rejected_owners = !participant.readiness.is_holder() && self.has_rejected_owners();
             let review = |participant: &mut Participant, link: &mut StoreLink<'_>| {
-                participant.review(link, join_stage, has_rejected_owners, is_new_round)
+                participant.review(link, join_stage, has_rejected_owners, is_new_round);
             };
-            let repairs = self.with_store_link(review).unwrap_or_default();
+            self.with_store_link(review);
             self.publish_role();
             if is_new_round {
                 self.collect_expired_offers();
-            }
-            for records in repairs {
-                self.offer(&records);
             }
         }
         self.offer_own_writes();
@@ -102,31 +98,24 @@ impl Participant {
             || self.readiness.founder_waits_until.is_some_and(|until| until <= now)
     }
 
-    /// Decides this node's readiness and contacts. Returns the records to offer to nodes of the previous release.
+    /// Decides this node's readiness and contacts.
     fn review(
         &mut self,
         link: &mut StoreLink<'_>,
         join_stage: JoinStage,
         has_rejected_owners: bool,
         is_new_round: bool,
-    ) -> Vec<Vec<SharedRecord>> {
-        let StoreLink { now, config, cluster, .. } = *link;
+    ) {
+        let StoreLink { now, config, .. } = *link;
         self.has_news |= self.saves.check_for_hang(now);
         self.has_news |= self.readiness.founder_waits_until.take_if(|until| *until <= now).is_some();
         self.survey_peers(link);
-        let had_previous_release = !self.previous_release.nodes.is_empty();
-        self.previous_release.review(cluster, &self.peers, &self.survey);
-        if is_new_round || !had_previous_release {
-            self.previous_release.measure(&self.store, config);
-        }
         // Entries that are still being merged may be the ones that make the store whole.
         if self.merges.is_idle() {
             let was_ready_holder = self.readiness.is_ready_holder();
             let evidence = Evidence {
                 join_stage,
-                has_previous_copy: !was_ready_holder && self.previous_release.has_whole_copy(cluster),
-                is_outgrown: self.previous_release.is_outgrown,
-                may_miss_holder: has_rejected_owners || self.previous_release.has_keeper(),
+                may_miss_holder: has_rejected_owners,
                 has_overflowed: self.merges.has_overflowed,
             };
             self.has_news |= self.readiness.review(&self.survey, &self.store, evidence);
@@ -139,14 +128,6 @@ impl Participant {
         if is_new_round {
             self.server.expire(link);
         }
-        let is_holder = self.readiness.is_holder();
-        self.previous_release.review_endorsements(cluster, &self.store, is_holder);
-        let has_confirmed = self.previous_release.confirm(cluster, &self.store, &mut self.confirmations);
-        self.on_confirmed(has_confirmed);
-        if is_holder && (is_new_round || self.confirmations.has_backlog()) {
-            return self.previous_release.repairs(cluster, &self.survey, &self.store);
-        }
-        Vec::new()
     }
 
     fn survey_peers(&mut self, link: &StoreLink<'_>) {
@@ -183,7 +164,7 @@ impl Participant {
             }
         }
         let has_excess = self.is_compacting || self.store.named_tombstone_count() > self.max_named_tombstones;
-        self.is_compacting = has_excess && is_ready_holder && !self.previous_release.restricts_store();
+        self.is_compacting = has_excess && is_ready_holder;
         if self.is_compacting || !self.merges.is_idle() {
             self.next_slice_at.get_or_insert(link.now + SLICE_PAUSE);
         } else {
@@ -207,7 +188,6 @@ impl Participant {
         let entries = [
             (HEADER_KEY, Some(self.header().encode())),
             (Key::SHARED_HOLDER_KEY, self.readiness.mark().map(Mark::encode)),
-            (ENDORSEMENTS_KEY, self.previous_release.encode_endorsements()),
         ];
         let changed = entries.into_iter().filter(|(key, value)| published_value(own, key) != value.as_ref());
         changed.map(|(key, value)| role_entry(key, value, now)).collect()

@@ -21,13 +21,9 @@ fn numbered(count: usize) -> Vec<SharedEntry> {
 }
 
 fn founder(name: &str, saved: SharedStore) -> Gossiper {
-    founder_with(Config::new("test"), name, saved)
-}
-
-fn founder_with(config: Config, name: &str, saved: SharedStore) -> Gossiper {
     let identity =
         Identity { name: NodeName::new(name).unwrap(), address: ([127, 0, 0, 1], 1).into(), saved: None };
-    let mut node = Gossiper::new(config, identity, 1, NOW).unwrap();
+    let mut node = Gossiper::new(Config::new("test"), identity, 1, NOW).unwrap();
     node.enable_shared_keys(NOW, Some(saved));
     node.handle_timeout(NOW);
     node.found(NOW);
@@ -45,61 +41,44 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
     let header = Participant::new(&Config::new("test"), None, 0, NOW).header();
     let holder = Peer {
         id: NodeId(1),
-        header: Header { has_lost_map: false, can_pull: false, ..header },
+        header: Header { has_lost_map: false, ..header },
         is_holder: true,
         is_neighbour: true,
     };
-    let evidence = Evidence {
-        join_stage: JoinStage::Synced,
-        has_previous_copy: false,
-        is_outgrown: false,
-        may_miss_holder: false,
-        has_overflowed: false,
-    };
+    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false, has_overflowed: false };
     let part = SharedStore::from_iter(numbered(1));
-    for (live, store, evidence, is_ready) in [
-        (vec![], SharedStore::default(), evidence, true),
-        (vec![holder], part.clone(), evidence, false),
-        (vec![holder], part.clone(), Evidence { has_previous_copy: true, ..evidence }, true),
-        (vec![holder], part, Evidence { has_overflowed: true, ..evidence }, false),
+    for (live, store, has_whole_copy, evidence, is_ready) in [
+        (vec![], SharedStore::default(), false, evidence, true),
+        (vec![holder], part.clone(), false, evidence, false),
+        (vec![holder], part.clone(), true, evidence, true),
+        (vec![holder], part, true, Evidence { has_overflowed: true, ..evidence }, false),
     ] {
+        readiness.has_whole_copy = has_whole_copy;
         readiness.review(&Survey { live, absent_holders: Vec::new() }, &store, evidence);
         assert_eq!(readiness.is_ready(), is_ready);
     }
 }
 
 #[test]
-fn node_of_the_previous_release_neither_replaces_nor_blocks_a_larger_store() {
-    let header = Participant::new(&Config::new("test"), Some(SharedStore::default()), 0, NOW).header();
-    let peer = |header| Peer { id: NodeId(1), header, is_holder: true, is_neighbour: true };
-    let old = peer(Header { can_pull: false, ..header });
-    let unready = peer(header);
-    let ready = peer(Header { is_ready_holder: true, ..header });
-    let outgrown = peer(Header { has_outgrown_previous_release: true, ..ready.header });
-    for (is_holder, live, has_previous_copy, is_outgrown, is_ready) in [
-        (false, vec![old, ready], true, false, false),
-        (false, vec![old, unready], true, false, false),
-        (true, vec![old, ready], true, false, false),
-        (true, vec![old, Peer { is_neighbour: false, ..ready }], true, false, true),
-        (false, vec![old, Peer { is_neighbour: false, ..outgrown }], true, false, false),
-        (true, vec![old, unready], true, false, true),
-        (true, vec![old, unready], true, true, false),
-        (true, vec![old], false, false, false),
-        (true, vec![old], false, true, true),
-    ] {
-        let mut readiness = Readiness::new(is_holder, false, NOW.moment);
-        let join_stage = JoinStage::Synced;
-        let evidence = Evidence {
-            join_stage,
-            has_previous_copy,
-            is_outgrown,
-            may_miss_holder: true,
-            has_overflowed: false,
-        };
-        let survey = Survey { live, absent_holders: Vec::new() };
-        readiness.review(&survey, &SharedStore::from_iter(numbered(1)), evidence);
-        assert_eq!(readiness.is_ready(), is_ready, "{is_holder} {evidence:?} {survey:?}");
+fn holder_of_0_1_5_is_awaited_but_neither_asked_nor_counted_as_a_copy() {
+    // The flags of an available keeper with a disk.
+    let header = Header::decode(&[1 | 2 | 4].into()).unwrap();
+    let peer = Peer { id: NodeId(1), header, is_holder: true, is_neighbour: true };
+    let survey = Survey { live: vec![peer], absent_holders: Vec::new() };
+    assert!(survey.contacts().is_empty() && !header.can_confirm());
+    assert_eq!(survey.awaited_nodes(), [peer.id]);
+    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false, has_overflowed: false };
+    for store in [SharedStore::default(), SharedStore::from_iter(numbered(1))] {
+        let mut readiness = Readiness::new(!store.is_empty(), false, NOW.moment);
+        readiness.review(&survey, &store, evidence);
+        assert!(!readiness.is_ready());
     }
+}
+
+#[test]
+fn header_has_the_flag_by_which_0_2_0_recognises_its_peers() {
+    let header = Participant::new(&Config::new("test"), Some(SharedStore::default()), 0, NOW).header();
+    assert_eq!(header.encode()[0] & 16, 16);
 }
 
 #[test]
@@ -186,22 +165,4 @@ fn pieces_may_overlap_and_arrive_in_any_order() {
         assert_eq!(reassembly.add(piece(range), 1_000), None);
     }
     assert_eq!(reassembly.add(piece(15..35), 1_000), Some(body));
-}
-
-#[test]
-fn tombstones_keep_their_names_while_the_previous_release_could_hold_them() {
-    let writer = NodeName::new("ann").unwrap();
-    let tombstone =
-        |index: usize| SharedRecord::new(&index.to_string(), None, 0, &writer, None, NOW.wall).into();
-    for (max_keys, has_compacted) in [(Config::new("test").max_keys, true), (200_000, false)] {
-        let mut node = founder_with(
-            Config { max_keys, ..Config::new("test") },
-            "ann",
-            (0..9_000).map(tombstone).collect(),
-        );
-        for _ in 0..10 {
-            run_timer(&mut node);
-        }
-        assert_eq!(node.shared_store().unwrap().has_compact_tombstones(), has_compacted);
-    }
 }

@@ -95,10 +95,6 @@ impl Gossiper {
             Err(SharedError::Full { max_keys: SharedStore::MAX_KEYS, max_bytes: SharedStore::MAX_BYTES })
         } else if !usage.has_room_for(batch.growth, LIMIT) {
             Err(SharedError::NoNewNames { max_names: LIMIT.names.cast_unsigned() })
-        } else if !participant.previous_release.allows(usage, batch, self.config()) {
-            Err(SharedError::PreviousRelease {
-                nodes: self.names_of(participant.previous_release.nodes.clone()),
-            })
         } else {
             Ok(())
         }

@@ -68,12 +68,6 @@ pub enum SharedError {
         /// The limit on the number of names.
         max_names: usize,
     },
-    /// The write exceeds the lower limits of the nodes that still run the previous release.
-    #[error("the write exceeds the limits of Tidings 0.1.5, which still runs on {}", list_nodes(nodes))]
-    PreviousRelease {
-        /// The nodes that run it, or did when they were last seen.
-        nodes: Vec<NodeName>,
-    },
 }
 
 fn list_seeds(seeds: &[String]) -> String {

@@ -11,7 +11,6 @@ use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
 use tidings::internal::restore_key_files;
 use tidings::internal::shared::{SavedMap, saved_map};
-use tidings::membership::NodeDescription;
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
 
@@ -176,9 +175,8 @@ impl Node {
         self.call(async move |node| {
             let ring = node.ring().await?;
             let descriptions = node.descriptions().await?;
-            let is_python = |name: &&NodeName| {
-                descriptions.get(*name).is_some_and(|description| is_python_process(name, description))
-            };
+            let is_python =
+                |name: &&NodeName| descriptions.get(*name).is_some_and(|description| description.python);
             let owner = ring.owners(key, usize::MAX).into_iter().find(is_python);
             owner.map(ToString::to_string).ok_or(Error::Stopped)
         })
@@ -271,13 +269,4 @@ impl Node {
     fn stop_error(&self) -> PyResult<Option<String>> {
         Ok(self.node.get()?.stop_error().as_ref().map(describe))
     }
-}
-
-fn is_python_process(name: &NodeName, description: &NodeDescription) -> bool {
-    // In a reload from 0.1.5, only a name such as `web-1f0073-2` shows that an old worker is one.
-    let has_generated_name = || match name.as_str().rsplitn(3, '-').collect::<Vec<_>>()[..] {
-        [slot, id, _] => slot.parse::<u32>().is_ok() && id.len() == 6 && u32::from_str_radix(id, 16).is_ok(),
-        _ => false,
-    };
-    description.python || (description.release == "0.1.5" && has_generated_name())
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidings_core::internal::{Reader, SimulatorHooks, Writer};
+use tidings_core::internal::{SimulatorHooks, Writer};
 use tidings_core::{Config, Delivery, Gossiper, NodeId, SavedState, TopicReader, Value};
 
 use crate::network::{TestNetwork, address, node_name, poll_whole_save, restart_node, start_node, topic};
@@ -399,25 +399,6 @@ fn position_of_an_earlier_release_resumes_and_shrinks() {
     cluster.resume(BOB, &writer.into_bytes());
     assert_eq!(cluster.take_received(), ["late"]);
     cluster.assert_moves_quietly(ANN);
-}
-
-/// Returns whether `position` ends after its cursors, which release 0.1.5 requires.
-fn is_accepted_by_0_1_5(position: &[u8]) -> bool {
-    let mut reader = Reader::new(position);
-    let [_, _, _, cursor_count, _] = [(); 5].map(|()| reader.read_varint().unwrap());
-    for _ in 0..cursor_count {
-        reader.read_u64().unwrap();
-        for _ in 0..3 {
-            reader.read_varint().unwrap();
-        }
-    }
-    reader.is_empty()
-}
-
-#[test]
-fn earlier_release_accepts_a_position_only_if_it_omits_nothing() {
-    assert!(is_accepted_by_0_1_5(&Cluster::after_jobs(6).disconnect()));
-    assert!(!is_accepted_by_0_1_5(&Cluster::after_jobs(7).disconnect()));
 }
 
 /// Returns a position that omits the publisher `durable`, among others that ended before and after it.

@@ -13,7 +13,7 @@ use crate::wire::{Reader, WireError, Writer};
 /// header that every web server accepts.
 pub(super) const MAX_CURSORS: usize = 280;
 /// The number of hints. A reader is correct without them, so each is encoded as the cursor of a node whose id is
-/// the hint's index, which earlier releases accept and pass on.
+/// the hint's index, as the positions that subscribers have saved require.
 const HINT_COUNT: usize = 2;
 
 /// How far a reader has read, in a form that is valid on any node.
@@ -113,7 +113,6 @@ impl Position {
             writer.write_u64(id.0);
             cursor.encode(base_seq, &mut writer);
         }
-        // Earlier releases reject these trailing bytes, as they must: they would repeat the omitted publishers.
         if self.omitted != OmittedCursors::default() {
             self.omitted.encode(&mut writer);
         }
@@ -123,7 +122,6 @@ impl Position {
     fn hints(&self) -> [u64; HINT_COUNT] {
         [
             self.caught_up_at.0,
-            // A checksum instead of a count, because earlier releases reorder the cursors.
             self.finished.iter().fold(0, |sum, (id, cursor)| sum ^ fingerprint(*id, cursor.range())),
         ]
     }

@@ -19,7 +19,6 @@ from harness import AGENT, KEY, PATIENCE, free_port, kill_group, start_group, wa
 
 pytestmark = pytest.mark.slow
 
-# The last release has room for only 2,048 names.
 NAMES_PER_CLIENT = 40
 # It serves the keys under the same paths as an agent.
 APPLICATION = """
@@ -98,9 +97,6 @@ class AgentHost(Host):
     def environment(self):
         return {"TIDINGS_API": f"127.0.0.1:{self.port}"}
 
-    def warnings(self):
-        return json.loads(self.run("tidings status -o json || true"))["warnings"]
-
     def stop(self):
         if self.process:
             self.process.terminate()
@@ -155,9 +151,8 @@ class Cluster:
 
     def roll_under_writes(self, hosts, is_released):
         def wait_for_writes():
-            # Nobody confirms the writes of the last node of 0.1.5, so only their sum is awaited.
-            count = sum(host.confirmed_count for host in self.hosts)
-            wait_until(lambda: sum(host.confirmed_count for host in self.hosts) > count + 250)
+            for host, count in [(host, host.confirmed_count) for host in self.hosts]:
+                wait_until(lambda host=host, count=count: host.confirmed_count > count + 50)
 
         stop = threading.Event()
         with ThreadPoolExecutor(len(self.hosts)) as pool:
@@ -186,15 +181,3 @@ def test_upgrade_and_rollback_lose_no_confirmed_write(cleanup, order):
     assert released not in cluster.releases()
     cluster.roll_under_writes(hosts, is_released=True)
     assert cluster.releases() == {released}
-
-
-def test_old_node_is_named_once_the_store_has_outgrown_it(cleanup):
-    cluster = Cluster(cleanup)
-    absent = cluster.agents[2]
-    absent.stop()
-    cluster.roll([host for host in cluster.hosts if host is not absent], is_released=False)
-    Path("keys.json").write_text(json.dumps({"keys": [{"key": f"app/{n}", "value": ""} for n in range(10_000)]}))
-    cluster.agents[0].run("tidings shared import keys.json")
-    absent.start(cluster.seeds, is_released=True)
-    for agent in cluster.agents[:2]:
-        wait_until(lambda agent=agent: any(absent.name in text and "0.1.5" in text for text in agent.warnings()))

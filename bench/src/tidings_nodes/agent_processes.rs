@@ -117,7 +117,7 @@ impl AgentCluster {
         }
         if let Some(data_dir) = self.data_dirs.get(&number) {
             command.arg("--data-dir").arg(data_dir.path());
-        } else if has_default_data_dir(program)? {
+        } else {
             command.args(["--data-dir", "off"]);
         }
         if options.key.is_some() {
@@ -173,11 +173,6 @@ fn wait_until_ready(agent: &mut Child, options: &AgentOptions<'_>) -> io::Result
         )));
     }
     Ok(serde_json::from_str(&line)?)
-}
-
-/// Returns false for a baseline of 0.1, which would take `off` for the name of a directory.
-fn has_default_data_dir(program: &Path) -> io::Result<bool> {
-    Ok(!run_to_success(tidings_command(program).arg("--version"))?.stdout.starts_with(b"tidings 0.1."))
 }
 
 /// Returns a command that runs the `tidings` binary without any inherited `TIDINGS_` variables.

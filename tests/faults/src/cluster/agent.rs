@@ -21,12 +21,6 @@ pub(crate) fn tidings_command(binary: &Path) -> Command {
     command
 }
 
-/// Returns false for 0.1, which would take `off` for the name of a directory.
-fn has_default_data_dir(binary: &Path) -> Result<bool> {
-    let version = tidings_command(binary).arg("--version").output()?.stdout;
-    Ok(!version.starts_with(b"tidings 0.1."))
-}
-
 pub(crate) fn send_signal(child: &Child, signal: Signal) {
     // This only fails if the process has exited.
     let _ = kill_process(Pid::from_child(child), signal);
@@ -102,14 +96,9 @@ impl Agent {
         if !has_flag("--key-file") {
             extra_flags.push("--encryption=off");
         }
-        if !has_flag("--data-dir") && has_default_data_dir(&self.binary)? {
+        if !has_flag("--data-dir") {
             extra_flags.push("--data-dir=off");
         }
-        self.start_with(&extra_flags)
-    }
-
-    /// Starts the agent with only its own flags and `extra_flags`, and returns its process ID.
-    pub(crate) fn start_with(&mut self, extra_flags: &[&str]) -> Result<u32> {
         let stderr = match &self.log {
             Some(path) => File::options().create(true).append(true).open(path)?.into(),
             None => Stdio::null(),

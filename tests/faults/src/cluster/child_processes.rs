@@ -22,7 +22,7 @@ use crate::fault_plan::{
     LOW_SIZE_LIMIT_HOST, SEEDLESS_HOST, SHORT_FORGET_AFTER_SECS, SHORT_GRACE_SECS, SHORT_RETENTION_SECS,
 };
 use crate::results::run_history::ClusterCondition::{
-    Departed, LowLimits, MaybeOut, Out, PlannedRestart, PreviousRelease, Process, Running, Seedless,
+    Departed, LowLimits, MaybeOut, Out, PlannedRestart, Process, Running, Seedless,
 };
 use crate::results::run_history::{HOSTS, Node, Outage, Port, ResourceSample, UNEXPECTED_EXIT};
 use crate::results::time_set::Span;
@@ -76,14 +76,10 @@ impl AgentProcess {
             run.recorder.begin_condition(LowLimits(node));
         }
         agent.log = Some(run.output_dir.join(format!("{node}.log")));
-        // Unlike a flag, an unknown variable does not keep an earlier release from starting.
         agent.env.push(("TIDINGS_LEAVE_ON_INTERRUPT", "off".to_owned()));
 
         run.recorder.end_conditions(&[Departed(node), PlannedRestart(node)]);
         run.recorder.begin_conditions(&[Process(node), Running(node)]);
-        if previous_binary.is_some() {
-            run.recorder.begin_condition(PreviousRelease(node));
-        }
         let pid = agent.start()?;
         hurry_clients(run, node);
         std::thread::spawn(move || monitor_agent(run, node, pid));
@@ -108,7 +104,7 @@ impl AgentProcess {
             }
             sleep_secs(0.005);
         }
-        run.recorder.end_conditions(&[Process(self.node), PreviousRelease(self.node)]);
+        run.recorder.end_condition(Process(self.node));
         Ok(())
     }
 }

@@ -11,9 +11,7 @@ use crate::clients::workload::send_until_acknowledged;
 use crate::cluster::network_namespaces::Machine;
 use crate::cluster::service_definitions;
 use crate::cluster::service_layout::{HostNames, Service};
-use crate::results::run_history::ClusterCondition::{
-    self, Editing, MaybeOut, NamesBroken, Out, PreviousRelease,
-};
+use crate::results::run_history::ClusterCondition::{self, Editing, MaybeOut, NamesBroken, Out};
 use crate::results::run_history::{Node, Outage, Port, RequestOutcome};
 use crate::test_run::{HostedService, TestRun, sleep_secs};
 
@@ -66,9 +64,6 @@ pub(super) fn run_maintenance(
     duration_secs: f64,
     rng: &mut Rng,
 ) -> Result<()> {
-    if is_on_previous_release(run, host) {
-        return Ok(());
-    }
     Machine::from_host(host).enter_namespace()?;
     let ends_at = run.recorder.now() + duration_secs;
     let _maintenance_guard = run.lock_maintenance(host);
@@ -126,9 +121,6 @@ pub(super) fn set_node_maintenance(run: &TestRun, host: Node, is_on: bool, rng: 
 /// Changes an instance's check a few times within `duration_secs`, and applies each change by a reload or a
 /// new registration.
 pub(super) fn edit_check(run: &TestRun, host: Node, service: Service, duration_secs: f64) -> Result<()> {
-    if is_on_previous_release(run, host) {
-        return Ok(());
-    }
     Machine::from_host(host).enter_namespace()?;
     let hosted = run.service(host, service);
     for _ in 0..EDITS_PER_FAULT {
@@ -152,9 +144,6 @@ pub(super) fn break_names(
     duration_secs: f64,
     rng: &mut Rng,
 ) -> Result<()> {
-    if is_on_previous_release(run, host) {
-        return Ok(());
-    }
     let uses_resolver = |hosted: &&HostedService| hosted.instance.host_names == HostNames::CheckOnly;
     let affected: Vec<_> = run.services_on(host).filter(uses_resolver).collect();
     let mut possible = outage_conditions(&affected, MaybeOut, Outage::NoCheckResult);
@@ -175,16 +164,6 @@ pub(super) fn break_names(
         run.are_names_broken(host).store(false, Ordering::SeqCst);
         result
     })
-}
-
-/// Returns whether the host runs the previous release. Its own agent decides how an instance reacts to an edit,
-/// to maintenance or to a resolver, so those faults would not test the binary under test there.
-fn is_on_previous_release(run: &TestRun, host: Node) -> bool {
-    let is_previous = run.recorder.is_condition_active(PreviousRelease(host));
-    if is_previous {
-        run.recorder.log_event(Some(host), format!("skipped, because {host} runs the previous release"));
-    }
-    is_previous
 }
 
 fn outage_conditions(

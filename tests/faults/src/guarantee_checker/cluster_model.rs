@@ -17,7 +17,7 @@ use super::link_capacity::LinkCapacity;
 use super::observer_knowledge::{InheritedKnowledge, Store};
 use crate::results::run_history::ClusterCondition::{
     Ballast, CutOff, Degraded, Departed, Isolated, LowLimits, MessageBurst, PacketLoss, Paused,
-    PlannedRestart, PreviousRelease, Process, Running, Seedless, Stall, Throttled,
+    PlannedRestart, Process, Running, Seedless, Stall, Throttled,
 };
 use crate::results::run_history::{HOSTS, History, ListedHealth, Lookup, LookupInterface, Node, Port};
 use crate::results::time_set::{DISTANT_FUTURE, ElapsedSecs, Span, TimeSet};
@@ -78,7 +78,6 @@ pub(super) struct NodeTimeline {
     /// A partition certainly separates the node from all others.
     pub(super) alone: TimeSet,
     pub(super) last_views_before_isolation: Vec<LastView>,
-    pub(super) on_previous_release: TimeSet,
     /// The agent is active, and keeps up with all data that its links can carry. An agent with low limits may
     /// reject filler keys.
     pub(super) dependable_source: TimeSet,
@@ -99,7 +98,6 @@ impl NodeTimeline {
         let other_hosts = HOSTS.into_iter().filter(|&host| host != node);
         let others_isolated = other_hosts.map(|host| history.times(Isolated(host))).collect();
         let active = serving.minus(&paused).minus(&history.times(Stall));
-        let on_previous_release = history.times(PreviousRelease(node));
         let maybe_rejecting =
             history.times(LowLimits(node)).intersection(&history.times_on_any_host(Ballast));
         let isolations = history.spans_for(Isolated(node)).iter();
@@ -120,7 +118,6 @@ impl NodeTimeline {
             last_views_before_isolation: isolations
                 .filter_map(|span| LastView::before(history, node, span.start))
                 .collect(),
-            on_previous_release,
         }
     }
 
@@ -269,13 +266,11 @@ impl<'a> ClusterModel<'a> {
         nearby.peek().is_some() && nearby.flat_map(|lookup| &lookup.answer).all(condition)
     }
 
-    /// Returns whether one process of the binary under test answered a request to `observer`. A process
+    /// Returns whether one process answered a request to `observer`. A process
     /// answers for itself until it exits, also while it starts and stops.
     pub(super) fn is_under_test(&self, observer: Node, request: Span) -> bool {
         let timeline = &self.nodes[&observer];
-        request.end <= self.history.ended_at
-            && timeline.process.covers(request)
-            && !timeline.on_previous_release.overlaps(request)
+        request.end <= self.history.ended_at && timeline.process.covers(request)
     }
 }
 

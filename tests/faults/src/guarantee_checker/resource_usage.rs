@@ -6,7 +6,6 @@
 use super::Rule::{AgentKeepsRunning, BoundedResources};
 use super::findings::Explanation;
 use super::{CheckResults, Violation};
-use crate::results::run_history::ClusterCondition::PreviousRelease;
 use crate::results::run_history::{History, Node, ResourceSample, UNEXPECTED_EXIT};
 
 /// The limit on an agent's private memory, in KiB. The manual allows 32 MiB for responses and 16 MiB for
@@ -74,17 +73,10 @@ pub(super) fn check_resource_usage(history: &History, results: &mut CheckResults
     };
     for (&(node, _), samples) in &history.resource_samples {
         *results.check_counts.entry(AgentKeepsRunning).or_default() += 1;
-        let on_previous_release = history.times(PreviousRelease(node));
         for &ResourceSample { time, memory_kib, .. } in samples {
-            if on_previous_release.span_at(time).is_none() {
-                results.record_check(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
-                    make_violation(
-                        node,
-                        time,
-                        format!("{node} uses {} MiB of private memory", memory_kib / 1024),
-                    )
-                });
-            }
+            results.record_check(BoundedResources, memory_kib <= MAX_MEMORY_KIB, || {
+                make_violation(node, time, format!("{node} uses {} MiB of private memory", memory_kib / 1024))
+            });
         }
     }
     for trend in resource_trends(history) {

@@ -7,7 +7,7 @@ use super::cluster_model::ClusterModel;
 use super::findings::Explanation;
 use super::{CheckResults, Violation};
 use crate::fault_plan::{DEFAULT_RETENTION_SECS, SHORT_RETENTION_SECS};
-use crate::results::run_history::ClusterCondition::{PreviousRelease, ShortRetention};
+use crate::results::run_history::ClusterCondition::ShortRetention;
 use crate::results::run_history::{Delivery, HOSTS, Node, Publication, RequestOutcome};
 use crate::results::time_set::{ElapsedSecs, Span};
 
@@ -151,13 +151,11 @@ impl SubscriptionChecker<'_> {
 
     fn record_check(&self, time: ElapsedSecs, error: Option<DeliveryError>, results: &mut CheckResults) {
         let Self { subscriber, publisher, .. } = *self;
-        if self.model.history.times(PreviousRelease(subscriber)).span_at(time).is_none() {
-            results.record_check(OrderedMessageDelivery, error.is_none(), || {
-                let DeliveryError { description, explanation } = error.expect("the check has failed");
-                let description =
-                    format!("{subscriber}, which subscribes to {publisher}'s messages, {description}");
-                Violation { time, observer: subscriber, subject: publisher, description, explanation }
-            });
-        }
+        results.record_check(OrderedMessageDelivery, error.is_none(), || {
+            let DeliveryError { description, explanation } = error.expect("the check has failed");
+            let description =
+                format!("{subscriber}, which subscribes to {publisher}'s messages, {description}");
+            Violation { time, observer: subscriber, subject: publisher, description, explanation }
+        });
     }
 }

@@ -54,8 +54,6 @@ pub(crate) enum ClusterCondition {
     Departed(Node),
     /// The agent was told to stop for a restart, and has not been started again.
     PlannedRestart(Node),
-    /// The agent runs the previous release, so the checker ignores its answers.
-    PreviousRelease(Node),
     /// The agent is configured without seeds.
     Seedless(Node),
     /// The agent is suspended with SIGSTOP.

@@ -100,7 +100,6 @@ fn prepare_agent(
     agent.add_flag("--data-dir", dir.join("data"));
     agent.add_flag("--config", dir.join("tidings.toml"));
     agent.add_flag("--consul-config-dir", dir.join("consul.d"));
-    // Unlike a flag, an unknown variable does not keep an earlier release from starting.
     agent.env.push(("TIDINGS_LEAVE_ON_TERMINATE", "off".to_owned()));
     agent.log = Some(dir.join("log"));
     Ok(agent)

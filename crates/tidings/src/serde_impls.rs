@@ -17,7 +17,7 @@ use crate::topics::cluster_queries::{ClusterViews, Query, Trace};
 /// One node's entry in the result of a cluster-wide query.
 #[derive(Serialize)]
 struct NodeResponse<'a, T> {
-    /// `answered`, `silent` (no answer in time) or `older` (the node's release does not support the query).
+    /// `answered`, or `silent` if no answer came in time.
     state: &'static str,
     #[serde(flatten)]
     content: ResponseContent<'a, T>,
@@ -32,19 +32,15 @@ enum ResponseContent<'a, T> {
 }
 
 /// Builds the per-node entries of a query result. Nodes that answered come first, then nodes that did not
-/// answer in time, then nodes whose release is too old for the query.
-fn node_responses<'a, T>(
-    answers: &'a [T],
-    silent: &'a [NodeName],
-    older: &'a [NodeName],
-) -> Vec<NodeResponse<'a, T>> {
+/// answer in time.
+fn node_responses<'a, T>(answers: &'a [T], silent: &'a [NodeName]) -> Vec<NodeResponse<'a, T>> {
     let answers = answers
         .iter()
         .map(|answer| NodeResponse { state: "answered", content: ResponseContent::Answer(answer) });
-    let without_answer = |state, names: &'a [NodeName]| {
-        names.iter().map(move |name| NodeResponse { state, content: ResponseContent::Nothing { name } })
-    };
-    answers.chain(without_answer("silent", silent)).chain(without_answer("older", older)).collect()
+    let silent = silent
+        .iter()
+        .map(|name| NodeResponse { state: "silent", content: ResponseContent::Nothing { name } });
+    answers.chain(silent).collect()
 }
 
 impl Serialize for ClusterViews {
@@ -53,8 +49,7 @@ impl Serialize for ClusterViews {
         struct ClusterViewsJson<T> {
             nodes: T,
         }
-        ClusterViewsJson { nodes: node_responses(&self.views, &self.silent, &self.older) }
-            .serialize(serializer)
+        ClusterViewsJson { nodes: node_responses(&self.views, &self.silent) }.serialize(serializer)
     }
 }
 
@@ -68,12 +63,8 @@ impl Serialize for Trace {
         }
         let generation = self.revision.0.0;
         let version = self.revision.1.0;
-        WriteTraceJson {
-            generation,
-            version,
-            nodes: node_responses(&self.arrivals, &self.silent, &self.older),
-        }
-        .serialize(serializer)
+        WriteTraceJson { generation, version, nodes: node_responses(&self.arrivals, &self.silent) }
+            .serialize(serializer)
     }
 }
 

@@ -25,8 +25,7 @@ pub struct ClusterViewsBody {
 #[schemars(rename = "NodeView")]
 pub struct NodeViewBody {
     pub name: String,
-    /// Whether the node reported its view of the cluster: `answered`, `silent` if it did not reply, or
-    /// `older` if its release does not support the request.
+    /// Whether the node reported its view of the cluster: `answered`, or `silent` if it did not reply.
     pub state: String,
     /// Whether this node has all the updates that the requesting node had.
     #[serde(default, skip_serializing_if = "Option::is_none")]

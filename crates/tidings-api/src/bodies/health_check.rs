@@ -16,7 +16,7 @@ use crate::bodies::InstanceBody;
 pub struct HealthCheckResultBody {
     /// The outcome of asking the instance's node for the result: `answered`; `none` if the instance has no
     /// check; `silent` if the node did not reply; or `older` if the node does not support the request,
-    /// because it runs an earlier release or another program.
+    /// because it runs another program than the agent.
     pub state: String,
     /// When the check last ran. Absent before the first check.
     #[serde(default, skip_serializing_if = "Option::is_none")]

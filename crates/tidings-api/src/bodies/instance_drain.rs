@@ -17,7 +17,7 @@ pub struct DrainResultBody {
     pub known_by: usize,
     /// The live nodes that did not reply in time. They may or may not have received the update.
     pub silent: Vec<String>,
-    /// The live nodes that cannot confirm the drain, because they run an earlier release.
+    /// Always empty. The command line of 0.2.0 requires this field.
     pub older: Vec<String>,
     /// How long the drain took, in milliseconds.
     pub took_ms: u64,

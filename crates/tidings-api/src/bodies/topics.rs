@@ -144,7 +144,7 @@ pub struct QueryResultBody {
     pub missing: BTreeMap<String, u32>,
     /// The live nodes that did not reply at all, so that it is unknown whether they have subscribers.
     pub silent: Vec<String>,
-    /// The live nodes that cannot answer, because their release does not support topic queries.
+    /// Always empty. The command line of 0.2.0 requires this field.
     pub older: Vec<String>,
 }
 
@@ -169,7 +169,7 @@ impl QueryResultBody {
             answers: result.answers.iter().map(to_answer_body).collect(),
             missing: result.missing.iter().map(|(node, count)| (node.to_string(), *count)).collect(),
             silent: to_strings(&result.silent),
-            older: to_strings(&result.older),
+            older: Vec::new(),
         }
     }
 }

@@ -31,8 +31,7 @@ pub struct TraceBody {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TracedNode {
     pub name: String,
-    /// Whether the node reported when the write arrived: `answered`, `silent` if the node did not reply, or
-    /// `older` if its release does not support write tracing.
+    /// Whether the node reported when the write arrived: `answered`, or `silent` if the node did not reply.
     pub state: String,
     /// How the write first reached the node: `own` (the node is the writer), `rumor` (pushed right after the
     /// write), `round` (a regular gossip round) or `stream` (a TCP transfer).

@@ -41,7 +41,6 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
     let client = client.with_timeout(REQUEST_TIMEOUT.saturating_add(*timeout));
     let deadline = Instant::now() + *timeout;
     let mut silent_nodes = BTreeSet::new();
-    let mut older_nodes = BTreeSet::new();
     for id in ids {
         let remaining = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let path = format!(
@@ -55,41 +54,29 @@ pub(crate) fn run(args: &DrainArgs) -> Result<(), CliError> {
             Ok(describe_drain_result(&result))
         })?;
         silent_nodes.extend(result.silent);
-        older_nodes.extend(result.older);
     }
     // Linger even if some nodes did not confirm, because it gives them more time to receive the update.
     sleep(*linger);
-    let describe_problem = |nodes: BTreeSet<String>, problem: &str| {
-        if nodes.is_empty() {
-            return None;
-        }
-        let nodes = nodes.into_iter().collect::<Vec<_>>();
-        Some(format!(
-            "{} {problem}: {}",
-            format_count(nodes.len(), "node"),
-            format_truncated_list(&nodes, MAX_LISTED_NODES)
-        ))
-    };
-    let timeout_problem =
-        format!("did not confirm the drain within {}", humantime::format_duration(*timeout));
-    let problems = [
-        describe_problem(silent_nodes, &timeout_problem),
-        describe_problem(older_nodes, "cannot confirm the drain (Tidings release too old)"),
-    ];
-    let problems: Vec<_> = problems.into_iter().flatten().collect();
-    if problems.is_empty() {
+    if silent_nodes.is_empty() {
         return Ok(());
     }
+    let nodes = Vec::from_iter(silent_nodes);
+    let problem = format!(
+        "{} did not confirm the drain within {}: {}",
+        format_count(nodes.len(), "node"),
+        humantime::format_duration(*timeout),
+        format_truncated_list(&nodes, MAX_LISTED_NODES)
+    );
     let fix = format!(
         "check those nodes or wait before you stop {}, because their lookups may still return the drained instances",
         selector.name
     );
-    Err(CliError::new(ExitKind::TimedOut, problems.join("; "), fix))
+    Err(CliError::new(ExitKind::TimedOut, problem, fix))
 }
 
 fn describe_drain_result(result: &DrainResultBody) -> String {
-    let DrainResultBody { service, id, node, known_by, silent, older, took_ms } = result;
-    let confirmation = match (known_by, silent.len() + older.len()) {
+    let DrainResultBody { service, id, node, known_by, silent, took_ms, .. } = result;
+    let confirmation = match (known_by, silent.len()) {
         (0, 0) => {
             return format!("drained {service} (ID {id}) on {node}; there are no other live nodes to notify");
         }

@@ -335,7 +335,6 @@ fn format_answers_table(result: &QueryResultBody) -> String {
     for (label, nodes) in [
         ("subscribers that did not reply", missing.collect::<Vec<_>>()),
         ("live nodes that did not reply", result.silent.clone()),
-        ("live nodes whose Tidings release does not support queries", result.older.clone()),
     ] {
         if !nodes.is_empty() {
             lines.push(format!("{label}: {}", nodes.join(", ")));

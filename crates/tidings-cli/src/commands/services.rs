@@ -630,7 +630,7 @@ fn format_last_health_check(check: &HealthCheckResultBody) -> String {
         ("answered", None) => format!("no result{age_suffix}"),
         ("none", _) => "no check".to_owned(),
         ("silent", _) => "unknown: the node did not reply".to_owned(),
-        ("older", _) => "unknown: the node's Tidings release is too old".to_owned(),
+        ("older", _) => "unknown: the node does not report its checks".to_owned(),
         (other, _) => escape_for_terminal(other),
     }
 }

@@ -94,15 +94,10 @@ fn format_trace_table(trace: &TraceBody) -> String {
             format_count(omitted_rows, "node")
         ));
     }
-    for (state, label) in
-        [("silent", "did not reply"), ("older", "cannot be queried (Tidings release too old)")]
-    {
-        let nodes =
-            trace.nodes.iter().filter(|node| node.state == state).map(|node| escape_for_terminal(&node.name));
-        let nodes: Vec<_> = nodes.collect();
-        if !nodes.is_empty() {
-            lines.push(format!("{label}: {}", nodes.join(", ")));
-        }
+    let silent = trace.nodes.iter().filter(|node| node.state == "silent");
+    let silent: Vec<_> = silent.map(|node| escape_for_terminal(&node.name)).collect();
+    if !silent.is_empty() {
+        lines.push(format!("did not reply: {}", silent.join(", ")));
     }
     let half_node_count = trace.nodes.len().div_ceil(2);
     for (label, node_count) in [

@@ -93,7 +93,7 @@ pub fn run_views(node: Option<&str>, client_args: &ClientArgs) -> Result<(), Cli
 /// membership state and the number of its updates that the reporting node lacks.
 fn format_node_view(view: &NodeViewBody, views: &ClusterViewsBody, members: &[MemberBody]) -> String {
     if view.state != VIEW_STATE_ANSWERED {
-        return format!("{} {}", escape_for_terminal(&view.name), explain_missing_cluster_view(&view.state));
+        return format!("{} did not reply", escape_for_terminal(&view.name));
     }
     let mut names: BTreeSet<_> = views.nodes.iter().map(|view| &view.name).collect();
     names.extend(views.nodes.iter().flat_map(|view| view.not_live.keys().chain(view.behind.keys())));
@@ -194,9 +194,7 @@ fn describe_state(state: MemberStateBody) -> String {
 /// Lists the caveats that `tidings views` prints below its comparison: the nodes that did not report how they
 /// see the cluster, and the nodes that the requesting node suspects.
 fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]) -> Vec<String> {
-    let names_in_state = |state: &str| -> Vec<_> {
-        views.nodes.iter().filter(|view| view.state == state).map(|view| &view.name).collect()
-    };
+    let silent = views.nodes.iter().filter(|view| view.state == "silent").map(|view| &view.name);
     let not_live_locally =
         views.nodes.iter().filter(|view| view.name == views.asker).flat_map(|view| &view.not_live);
     let unreachable =
@@ -204,8 +202,7 @@ fn list_view_comparison_caveats(views: &ClusterViewsBody, members: &[MemberBody]
     let suspected = members.iter().filter(|member| member.is_suspected()).map(|member| &member.name);
     let requester = escape_for_terminal(&views.asker);
     let nodes_by_caveat = [
-        (explain_missing_cluster_view("silent").to_owned(), names_in_state("silent")),
-        (explain_missing_cluster_view("older").to_owned(), names_in_state("older")),
+        ("did not reply".to_owned(), silent.collect::<Vec<_>>()),
         (format!("not queried, because unreachable from {requester}"), unreachable.collect()),
         (format!("suspected by {requester}"), suspected.collect()),
     ];
@@ -221,12 +218,6 @@ pub(super) const LIVE_OR_SUSPECTED: &str = "live or suspected";
 
 /// The value of [`NodeViewBody::state`] for a node that reported how it sees the cluster.
 pub(super) const VIEW_STATE_ANSWERED: &str = "answered";
-
-/// Explains why a node did not report how it sees the cluster. `state` is `silent` (no reply) or `older`
-/// (unsupported by the node's release).
-fn explain_missing_cluster_view(state: &str) -> &'static str {
-    if state == "silent" { "did not reply" } else { "cannot be queried (Tidings release too old)" }
-}
 
 #[cfg(test)]
 pub(super) mod tests {

@@ -310,7 +310,6 @@ function describeHealthyCluster(facts) {
     count === 1 ? `The only ${noun}` : count === 2 ? `Both ${noun}s` : `All ${formatNumber(count)} ${noun}s`;
   const subject = inMaintenance.length ? pluralise(activeCount, "instance") : formatAllOfCount(activeCount, "instance");
   const catchingUpNames = liveNodes.filter((node) => node.isCatchingUp).map((node) => shortName(node.name));
-  const olderReleaseCount = liveNodes.filter((node) => knowledge.views?.nodes.get(node.name)?.state === "older").length;
   return {
     text: `${formatAllOfCount(liveNodes.length, "node")} ${liveNodes.length === 1 ? "is live" : inSyncOrLivePhrase(facts)}.`,
     severity: "",
@@ -321,9 +320,6 @@ function describeHealthyCluster(facts) {
         ([label, group]) => `${label}: ${formatList(group.map((instance) => formatInstance(instance.service, instance.node)))}.`,
       ),
       catchingUpNames.length ? `Still catching up on missed writes: ${formatList(catchingUpNames)}.` : "",
-      olderReleaseCount
-        ? `${pluralise(olderReleaseCount, "node runs", "nodes run")} an older release that cannot report replication lag.`
-        : "",
     ].filter(Boolean),
   };
 }

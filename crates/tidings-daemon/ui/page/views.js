@@ -10,7 +10,7 @@ import { versionsWrittenSince } from "./store.js";
 /**
  * @typedef NodeView One node's report of the writes that it lacks and the peers that it considers not live.
  * @property {string} name
- * @property {"answered" | "silent" | "older"} state `older` means that the node's release does not support the query
+ * @property {"answered" | "silent"} state
  * @property {boolean} [agrees]
  * @property {Record<string, number>} [behind] the number of versions that the node lacks, by owner
  * @property {Record<string, string>} [not_live] the states of the nodes that this node does not consider live
@@ -124,20 +124,19 @@ export function recordConfirmedWrites(confirmedWrites, views, state) {
 
 /**
  * Returns whether a node has received a batch of writes. A node that is not live counts if it made or confirmed the writes
- * before. A live node also counts if its release does not support the query.
- * @param {{state: StoreState, self: string, views: ClusterViews | undefined, confirmedWrites: Map<number, Set<string>>}} app
+ * before.
+ * @param {{state: StoreState, self: string, confirmedWrites: Map<number, Set<string>>}} app
  * @param {WriteBatch} batch
  * @param {string} name
  */
-export function nodeHasWrite({ state, self, views, confirmedWrites }, batch, name) {
-  if (name === self || name === batch.owner || confirmedWrites.get(batch.id)?.has(incarnationOf(state, name))) return true;
-  return state.snapshot.nodes.get(name)?.state === "live" && views?.nodes.get(name)?.state === "older";
+export function nodeHasWrite({ state, self, confirmedWrites }, batch, name) {
+  return name === self || name === batch.owner || Boolean(confirmedWrites.get(batch.id)?.has(incarnationOf(state, name)));
 }
 
 /**
  * Returns whether the page cannot tell if a node has a batch of writes. A node that does not answer may have received any write
  * made before it stopped being live.
- * @param {Parameters<typeof nodeHasWrite>[0]} app
+ * @param {Parameters<typeof nodeHasWrite>[0] & {views: ClusterViews | undefined}} app
  * @param {WriteBatch} batch
  * @param {import("./cluster.js").ClusterNode} node
  */

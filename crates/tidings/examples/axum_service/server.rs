@@ -81,7 +81,7 @@ impl Server {
     /// Stops the instance without failing a request. In production, call this on SIGTERM.
     pub(crate) async fn shutdown(self) -> Result<(), BoxError> {
         let report = self.node.drain(SERVICE, INSTANCE_ID, DRAIN_TIMEOUT).await?;
-        for node in report.silent.iter().chain(&report.older) {
+        for node in &report.silent {
             eprintln!("{node} has not confirmed the drain, and may still send requests");
         }
         sleep(LINGER).await;

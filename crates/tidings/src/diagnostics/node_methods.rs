@@ -176,12 +176,10 @@ impl Node {
         let replies = self.write_in_driver(move |driver, now| driver.start_views_query(now, timeout)).await?;
         let views = replies.collect_membership_views().await;
         let responders = views.iter().map(|view| view.node.clone()).collect();
-        let (silent, older) = self
-            .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
-            })
+        let silent = self
+            .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &responders))
             .await?;
-        Ok(ClusterViews { views, silent, older })
+        Ok(ClusterViews { views, silent, older: Vec::new() })
     }
 
     /// Changes one of this node's keys, and asks every node when and by which path the write reached it.
@@ -217,17 +215,12 @@ impl Node {
         let (replies, write_result) =
             self.write_in_driver(move |driver, now| driver.start_write_trace(now, request, timeout)).await?;
         let revision = write_result.await.map_err(|_| Error::Stopped)??;
-        let (arrivals, not_understood) = replies.collect_trace_arrivals().await;
-        let responders =
-            arrivals.iter().map(|arrival| arrival.node.clone()).chain(not_understood.clone()).collect();
-        let (silent, mut older) = self
-            .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
-            })
+        let arrivals = replies.collect_trace_arrivals().await;
+        let responders = arrivals.iter().map(|arrival| arrival.node.clone()).collect();
+        let silent = self
+            .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &responders))
             .await?;
-        older.extend(not_understood);
-        older.sort_unstable();
-        Ok(Trace { revision, arrivals, silent, older })
+        Ok(Trace { revision, arrivals, silent, older: Vec::new() })
     }
 }
 

@@ -51,12 +51,10 @@ impl ShareConfirmationQuery {
     ) -> Result<(), Error> {
         let up_to_date = views.into_iter().filter(|view| !view.behind.contains_key(node.name()));
         let responders = up_to_date.map(|view| view.node).collect();
-        let (silent_nodes, older_nodes) = node
-            .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
-            })
+        let silent_nodes = node
+            .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &responders))
             .await?;
-        if silent_nodes.is_empty() && older_nodes.is_empty() {
+        if silent_nodes.is_empty() {
             for limit in self.limits.iter().filter_map(Weak::upgrade) {
                 if let Some(quota) = &mut limit.lock_state().local_quota {
                     quota.confirm_claim();

@@ -29,7 +29,7 @@ pub struct DrainReport {
     /// The live nodes that did not respond in time, and those from which this node is cut off. They may still
     /// send requests to the instance.
     pub silent: Vec<NodeName>,
-    /// The live nodes that cannot confirm, because their release does not support queries.
+    /// Always empty, because every supported release answers queries.
     pub older: Vec<NodeName>,
 }
 
@@ -170,13 +170,11 @@ pub async fn wait_for_write_propagation(node: &Node, timeout: Duration) -> Resul
     let known_by = confirmed.iter().filter(|name| *name != node.name()).cloned().collect();
     let mut unreached = node.peers_out_of_reach().await?;
     unreached.retain(|name| !confirmed.contains(name));
-    let (mut silent, older) = node
-        .inspect_state(move |view| {
-            cluster_queries::split_non_responders_by_query_support(view.core, view.now, &confirmed)
-        })
+    let mut silent = node
+        .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &confirmed))
         .await?;
     silent.extend(unreached);
     silent.sort_unstable();
     silent.dedup();
-    Ok(DrainReport { known_by, silent, older })
+    Ok(DrainReport { known_by, silent, older: Vec::new() })
 }

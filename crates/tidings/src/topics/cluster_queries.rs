@@ -14,7 +14,6 @@ use tidings_core::{
     ArrivalPath, Gossiper, MemberState, NodeName, NodeView, QueryId, QueryReply, Request, Revision, Time,
     Topic, TraceArrival, Value, Version,
 };
-use tidings_services::NodeDescription;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::Command;
@@ -28,7 +27,7 @@ pub struct ClusterViews {
     pub views: Vec<NodeView>,
     /// The live nodes that did not answer in time.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release does not support this query.
+    /// Always empty, because every supported release answers queries.
     pub older: Vec<NodeName>,
 }
 
@@ -43,7 +42,7 @@ pub struct Trace {
     pub arrivals: Vec<TraceArrival>,
     /// The live nodes that did not answer in time.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release does not support tracing a write.
+    /// Always empty, because every supported release answers queries.
     pub older: Vec<NodeName>,
 }
 
@@ -79,7 +78,7 @@ pub struct Query {
 /// for answer in &result.answers {
 ///     println!("{} runs {}", answer.node, answer.value);
 /// }
-/// let is_complete = result.missing.is_empty() && result.silent.is_empty() && result.older.is_empty();
+/// let is_complete = result.missing.is_empty() && result.silent.is_empty();
 /// assert!(is_complete);
 /// # Ok(())
 /// # }
@@ -87,8 +86,7 @@ pub struct Query {
 ///
 /// # Errors
 /// A query that times out still succeeds, with the answers that have arrived. Check
-/// [`missing`](Self::missing), [`silent`](Self::silent) and [`older`](Self::older) to see whether any are
-/// absent.
+/// [`missing`](Self::missing) and [`silent`](Self::silent) to see whether any are absent.
 ///
 /// # Cancel safety
 /// This type is plain data. Cancelling [`Node::query`](crate::Node::query) discards the answers that were
@@ -103,7 +101,7 @@ pub struct Answers {
     pub missing: BTreeMap<NodeName, u32>,
     /// The live nodes that did not respond at all, so that their number of subscribers is unknown.
     pub silent: Vec<NodeName>,
-    /// The live nodes whose release does not support queries.
+    /// Always empty, because every supported release answers queries.
     pub older: Vec<NodeName>,
 }
 
@@ -118,9 +116,8 @@ pub struct Answer {
     pub value: Value,
 }
 
-/// The lowest feature level ([`NodeDescription::level`]) at which a node supports queries. Each node
-/// advertises a feature level to show which kinds of request its release answers. This release advertises
-/// exactly this value.
+/// The feature level ([`NodeDescription::level`](tidings_services::NodeDescription::level)) that this node advertises.
+/// Release 0.2.0 takes a node with a lower one for too old to answer queries.
 pub(crate) const MIN_QUERY_FEATURE_LEVEL: u16 = 1;
 
 impl Query {
@@ -312,18 +309,17 @@ impl QueryReplyReceiver {
     }
 
     /// Collects each node's report of when a traced write reached it, until the query ends. Returns the
-    /// reports in order of arrival time, and the nodes that do not support tracing.
-    pub(crate) async fn collect_trace_arrivals(mut self) -> (Vec<TraceArrival>, BTreeSet<NodeName>) {
+    /// reports in order of arrival time.
+    pub(crate) async fn collect_trace_arrivals(mut self) -> Vec<TraceArrival> {
         let mut arrivals = Vec::new();
-        let mut unsupported = BTreeSet::new();
         while let Some(reply) = self.0.recv().await {
             match reply {
                 QueryReply::Arrival(arrival) => arrivals.push(arrival),
-                QueryReply::NotUnderstood { node } => drop(unsupported.insert(node)),
                 QueryReply::Over => break,
                 // A node that reports no arrival counts as silent.
                 QueryReply::Subscribers { .. }
                 | QueryReply::Answer { .. }
+                | QueryReply::NotUnderstood { .. }
                 | QueryReply::Dropped { .. }
                 | QueryReply::View(_)
                 | _ => {}
@@ -336,27 +332,13 @@ impl QueryReplyReceiver {
                 &right.node,
             ))
         });
-        (arrivals, unsupported)
+        arrivals
     }
 }
 
-/// Returns the live nodes that are missing from `responders`, in two lists. The first has the nodes that
-/// support queries, and the second has the nodes whose release is too old for queries.
-pub(crate) fn split_non_responders_by_query_support(
-    core: &Gossiper,
-    now: Time,
-    responders: &BTreeSet<NodeName>,
-) -> (Vec<NodeName>, Vec<NodeName>) {
-    let descriptions = core.descriptions();
-    let supports_queries = |name: &NodeName| {
-        descriptions.get(name).is_some_and(|description| {
-            NodeDescription::from_value(description).level >= MIN_QUERY_FEATURE_LEVEL
-        })
-    };
+/// Returns the live nodes that are missing from `responders`.
+pub(crate) fn silent_nodes(core: &Gossiper, now: Time, responders: &BTreeSet<NodeName>) -> Vec<NodeName> {
     let live_members =
         core.members(now.moment).into_iter().filter(|member| member.standing == MemberState::Live);
-    live_members
-        .map(|member| member.name)
-        .filter(|name| !responders.contains(name))
-        .partition(supports_queries)
+    live_members.map(|member| member.name).filter(|name| !responders.contains(name)).collect()
 }

@@ -173,12 +173,10 @@ impl Node {
         let topic = Topic::new(topic.as_ref())?;
         let replies = self.start_query(topic, question.into(), timeout).await?;
         let (answers, responders) = replies.collect_answers().await;
-        let (silent, older) = self
-            .inspect_state(move |view| {
-                cluster_queries::split_non_responders_by_query_support(view.core, view.now, &responders)
-            })
+        let silent = self
+            .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &responders))
             .await?;
-        Ok(Answers { silent, older, ..answers })
+        Ok(Answers { silent, ..answers })
     }
 
     /// Answers the query with this [id](crate::topics::Query::id), for callers that no longer have the

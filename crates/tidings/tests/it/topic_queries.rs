@@ -47,7 +47,7 @@ async fn a_query_collects_answers_and_counts_unresponsive_subscribers() {
     let mut values: Vec<_> = result.answers.iter().map(|answer| answer.value.to_string()).collect();
     values.sort();
     assert_eq!(values, ["a now", "b now", "c now"]);
-    assert!(result.missing.is_empty() && result.silent.is_empty() && result.older.is_empty(), "{result:?}");
+    assert!(result.missing.is_empty() && result.silent.is_empty(), "{result:?}");
 
     let silent_subscriber = bob.subscribe("load").await.unwrap();
     silent_subscriber.answer_queries();

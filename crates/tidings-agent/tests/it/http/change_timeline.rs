@@ -193,7 +193,7 @@ fn agent_fetches_health_check_results_from_remote_nodes() {
     assert!(
         table.contains("in a row")
             && table.contains("no check")
-            && table.contains("the node's Tidings release is too old"),
+            && table.contains("the node does not report its checks"),
         "{table}"
     );
     assert!(bob.get_json("/v1/services/pay")[0]["check"].is_null(), "only who asks for checks gets them");

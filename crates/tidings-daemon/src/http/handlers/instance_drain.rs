@@ -9,7 +9,6 @@ use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tidings::NodeName;
 use tidings::services::DrainReport;
 use tidings_api::bodies::instance_drain::DrainResultBody;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
@@ -57,15 +56,14 @@ pub(crate) async fn drain_instance(
     let Some(report) = state.registry.drain(&service, &id, wait).await? else {
         return Err(instance_not_found(&state, &service, &id).await);
     };
-    let DrainReport { known_by, silent, older, .. } = report;
-    let to_strings = |nodes: Vec<NodeName>| nodes.iter().map(ToString::to_string).collect();
+    let DrainReport { known_by, silent, .. } = report;
     Ok(Json(DrainResultBody {
         service: service.to_string(),
         id: id.to_string(),
         node: state.node.name().to_string(),
         known_by: known_by.len(),
-        silent: to_strings(silent),
-        older: to_strings(older),
+        silent: silent.iter().map(ToString::to_string).collect(),
+        older: Vec::new(),
         took_ms: saturating_millis(started_at.elapsed()),
     }))
 }

@@ -51,18 +51,14 @@ pub(crate) async fn get_cluster_views(
 }
 
 async fn collect_cluster_views(state: &AppState) -> Result<ClusterViewsBody, tidings::Error> {
-    let ClusterViews { views, silent, older, .. } = state.node.query_views(CLUSTER_VIEWS_TIMEOUT).await?;
-    let unanswered_view = |view_state: &str| {
-        let view_state = view_state.to_owned();
-        move |name: NodeName| NodeViewBody {
-            name: name.to_string(),
-            state: view_state.clone(),
-            ..NodeViewBody::default()
-        }
+    let ClusterViews { views, silent, .. } = state.node.query_views(CLUSTER_VIEWS_TIMEOUT).await?;
+    let silent_view = |name: NodeName| NodeViewBody {
+        name: name.to_string(),
+        state: "silent".to_owned(),
+        ..NodeViewBody::default()
     };
     let mut nodes: Vec<_> = views.iter().map(to_node_view_body).collect();
-    nodes.extend(silent.into_iter().map(unanswered_view("silent")));
-    nodes.extend(older.into_iter().map(unanswered_view("older")));
+    nodes.extend(silent.into_iter().map(silent_view));
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(ClusterViewsBody { at: timestamp_now(), asker: state.node.name().to_string(), nodes })
 }

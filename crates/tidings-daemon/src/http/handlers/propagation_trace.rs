@@ -96,9 +96,8 @@ pub(crate) async fn trace_write_propagation(
     };
     let trace = state.node.trace(request, wait).await?;
     let gossip_timing = state.gossip_timing;
-    let unanswered_count = trace.silent.len() + trace.older.len();
     let timing_errors: Vec<_> = trace.arrivals.iter().skip(1).map(|arrival| arrival.error).collect();
-    let node_count = trace.arrivals.len() + unanswered_count;
+    let node_count = trace.arrivals.len() + trace.silent.len();
     let link_latency = median(timing_errors);
     let predict = move || predict_write_propagation(node_count, link_latency, gossip_timing);
     let expected_spread = tokio::task::spawn_blocking(predict).await.unwrap_or_default();
@@ -210,17 +209,13 @@ fn build_trace_body(
         copies: Some(arrival.copies),
         bytes: Some(arrival.bytes),
     };
-    let unanswered_node = |state: &str| {
-        let state = state.to_owned();
-        move |name: &NodeName| TracedNode {
-            name: name.to_string(),
-            state: state.clone(),
-            ..TracedNode::default()
-        }
+    let silent_node = |name: &NodeName| TracedNode {
+        name: name.to_string(),
+        state: "silent".to_owned(),
+        ..TracedNode::default()
     };
     let mut nodes: Vec<_> = trace.arrivals.iter().map(answered_node).collect();
-    nodes.extend(trace.silent.iter().map(unanswered_node("silent")));
-    nodes.extend(trace.older.iter().map(unanswered_node("older")));
+    nodes.extend(trace.silent.iter().map(silent_node));
     TraceBody {
         owner: local_name.to_string(),
         key,

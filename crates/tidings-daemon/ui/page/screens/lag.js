@@ -39,7 +39,7 @@ export const requiredFeeds = () => ["views"];
  * Returns the label for a group of nodes that did not report their lag.
  * @param {string} state
  */
-const groupLabel = (state) => ({ silent: "no reply", older: "older release" })[state] ?? state;
+const groupLabel = (state) => (state === "silent" ? "no reply" : state);
 
 /**
  * Renders column headers that do not sort the table.

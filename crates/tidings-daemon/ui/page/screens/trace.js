@@ -100,10 +100,7 @@ function summariseTrace(trace) {
   const lastNode = nodesWithWrite[nodesWithWrite.length - 1];
   const lateNodes = nodesWithWrite.filter((node) => node.afterMs > timeAxisEnd(trace));
   const onTimeNodes = nodesWithWrite.slice(0, nodesWithWrite.length - lateNodes.length);
-  const namesInState = (/** @type {string} */ state) =>
-    trace.nodes.filter((node) => node.state === state).map((node) => shortName(node.name));
-  const silentNames = namesInState("silent");
-  const olderReleaseNames = namesInState("older");
+  const silentNames = trace.nodes.filter((node) => node.state === "silent").map((node) => shortName(node.name));
   const expectedFullCoverage = trace.expected[trace.expected.length - 1];
   const writeSentence = [`${shortName(trace.owner)} wrote `, h("strong", null, truncate(trace.key, 60)), "."];
   if (trace.nodes.length < 2)
@@ -121,9 +118,6 @@ function summariseTrace(trace) {
       )
       .slice(0, 4),
     silentNames.length ? `${formatList(silentNames)} did not reply.` : "",
-    olderReleaseNames.length
-      ? `${pluralise(olderReleaseNames.length, "node runs", "nodes run")} an older release that cannot report arrival times.`
-      : "",
   ];
   return {
     headline: `${subject} received the write within ${formatLatency((onTimeNodes[onTimeNodes.length - 1] ?? lastNode).afterMs)}.`,

@@ -48,7 +48,7 @@ const formatEndpoint = ({ address, port }) => `${address.includes(":") ? `[${add
 export function summariseHealthCheck({ check, reason, checked, health }, now) {
   if (checked === false || check?.state === "none") return "no check";
   if (check?.state === "silent") return "the node did not reply";
-  if (check?.state === "older") return "the node runs an older release";
+  if (check?.state === "older") return "the node does not report its checks";
   if (!check?.at) return health === "failing" ? (reason ?? "") : "";
   const firstLine = (check.output ?? "").split("\n", 1)[0];
   // A check that could not run has neither passed nor failed.

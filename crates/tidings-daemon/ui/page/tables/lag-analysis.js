@@ -67,24 +67,15 @@ export function laggingNodes({ views, state, now }) {
 
 /**
  * Returns the nodes that did not report which writes they have, each with the reason.
- * @param {Pick<App, "views" | "self" | "members" | "now">} app
+ * @param {Pick<App, "views" | "self" | "now">} app
  * @param {ClusterNode[]} nodes
  * @returns {UnansweredNode[]}
  */
-export function unansweredNodes({ views, self, members, now }, nodes) {
+export function unansweredNodes({ views, self, now }, nodes) {
   return nodes.flatMap(({ name, state, since }) => {
     const viewState = views?.nodes.get(name)?.state;
     if (state === "departed" || name === self || (viewState === "answered" && state !== "unreachable")) return [];
-    const release = members.get(name)?.release;
     if (state !== "live") return [{ name, state, reason: since === null ? state : `${state} since ${formatTime(since, now)}` }];
-    if (viewState === "older")
-      return [
-        {
-          name,
-          state: "older",
-          reason: release ? `runs release ${release}, which cannot report its lag` : "runs a release that cannot report its lag",
-        },
-      ];
     return [{ name, state: "silent", reason: "did not reply" }];
   });
 }

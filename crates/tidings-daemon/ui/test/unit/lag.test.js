@@ -81,14 +81,14 @@ test("nodes that did not answer are listed and not counted as agreeing", () => {
   const unanswered = unansweredNodes(
     buildApp([
       { name: "b", state: "answered" },
-      { name: "d", state: "older" },
+      { name: "d", state: "silent" },
       { name: "e", state: "silent" },
     ]),
     nodes,
   );
   assert.deepEqual(
     unanswered.map(({ name, state }) => `${name} ${state}`),
-    ["c unreachable", "d older", "e silent"],
+    ["c unreachable", "d silent", "e silent"],
   );
   assert.equal(headlineText(lagHeadline([], unanswered, 2)), "2 nodes are in sync, 3 could not be queried.");
   assert.equal(headlineText(lagHeadline([], [], 7)), "All 7 nodes are in sync.");

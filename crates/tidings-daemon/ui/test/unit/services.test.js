@@ -124,7 +124,7 @@ test("the check summary shows whatever the instance's node reported", () => {
   assert.equal(summaryFor({ state: "answered", at, passed: true, output: "" }), "3 s ago: passed");
   assert.equal(summaryFor({ state: "answered", at, output: "no free files" }), "3 s ago: the check could not run: no free files");
   assert.equal(summaryFor({ state: "silent" }), "the node did not reply");
-  assert.equal(summaryFor({ state: "older" }), "the node runs an older release");
+  assert.equal(summaryFor({ state: "older" }), "the node does not report its checks");
   assert.equal(summaryFor({ state: "none" }), "no check");
   assert.equal(summaryFor(undefined, FAILING), "connection refused");
   assert.equal(summaryFor(undefined), "");

@@ -74,10 +74,6 @@ test("nodes are said to agree only if all of them answered", () => {
     ),
     "All 3 nodes are live.",
   );
-  assert.match(
-    detailsText(buildKnowledge({ a: "live", b: "live" }, { views: [{ name: "b", state: "older" }] })),
-    /1 node runs an older release that cannot report/,
-  );
   const withLaggingNode = buildKnowledge(
     { a: "live", b: "live", c: "live" },
     { views: [answeredView("b"), answeredView("c", { a: 2 })], members: { c: { since: new Date(NOW - 60_000).toISOString() } } },

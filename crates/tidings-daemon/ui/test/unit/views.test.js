@@ -30,7 +30,7 @@ test("a view that is carried over does not confirm later writes", () => {
   const laterViews = parseViews({ at: new Date(NOW + 2_000).toISOString(), nodes: [{ name: "b", state: "silent" }] }, app.views);
   recordConfirmedWrites(app.confirmedWrites, laterViews, app.state);
   assert.deepEqual(
-    app.state.writeBatches.map((batch) => [batch.key, nodeHasWrite({ ...app, views: laterViews }, batch, "b")]),
+    app.state.writeBatches.map((batch) => [batch.key, nodeHasWrite(app, batch, "b")]),
     [
       ["later", false],
       ["k", true],

@@ -39,7 +39,7 @@ async fn a_drain_reaches_a_hundred_nodes_within_100_ms() {
         let started_at = Instant::now();
         let report = nodes[0].drain("web", "1", DRAIN_TIMEOUT).await.unwrap();
         let elapsed = started_at.elapsed();
-        assert!(report.silent.is_empty() && report.older.is_empty(), "{report:?}");
+        assert!(report.silent.is_empty(), "{report:?}");
         assert_eq!(report.known_by.len(), 99);
         assert!(elapsed <= Duration::from_millis(100), "{elapsed:?}");
         for node in &nodes {
@@ -58,9 +58,9 @@ async fn the_drain_report_lists_unresponsive_nodes() {
     let network = Network::new();
     let nodes = start_cluster(&network, 4).await;
     let pause_guard = nodes[2].pause().await.unwrap();
-    let DrainReport { known_by, silent, older, .. } =
+    let DrainReport { known_by, silent, .. } =
         nodes[0].drain("web", "1", Duration::from_millis(500)).await.unwrap();
-    assert_eq!((known_by.len(), older.len()), (2, 0));
+    assert_eq!(known_by.len(), 2);
     assert_eq!(silent.iter().map(ToString::to_string).collect::<Vec<_>>(), ["node-2"]);
     drop(pause_guard);
     let second_report = nodes[0].drain("web", "1", DRAIN_TIMEOUT).await.unwrap();

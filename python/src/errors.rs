@@ -54,6 +54,10 @@ pub(crate) fn describe(error: &tidings::Error) -> String {
             "{error}: to discard them, stop the program and delete that directory; to keep them, pass \
              adopt_key={fingerprint:?}, or set TIDINGS_ADOPT_KEY={fingerprint}"
         ),
+        // The prefix is the user's text, in which `reword` must not look for words.
+        tidings::Error::AmbiguousPrefix { .. } => {
+            format!("{error}: {}", error.suggested_fix().unwrap_or_default())
+        }
         _ => {
             error.suggested_fix().map_or_else(|| error.to_string(), |fix| reword(&format!("{error}: {fix}")))
         }

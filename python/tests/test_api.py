@@ -308,6 +308,11 @@ def test_delete_prefix_removes_one_folder_on_every_node(new_node):
     for prefix in ["", "/"]:
         with pytest.raises(ValueError, match="must not be empty"):
             node.delete_prefix(prefix)
+    for prefix in ["app", "encrypt", "配置"]:
+        with pytest.raises(ValueError, match=f'with a slash, as in "{prefix}/"'):
+            node.delete_prefix(prefix)
+    with pytest.raises(ValueError, match="ends in a letter or a digit"):
+        asyncio.run(node.delete_prefix_async("app"))
     node.delete_prefix("app/b/")
     assert other.get_prefix() == {"app/a": b"1", "apple": b"1"}
     asyncio.run(other.delete_prefix_async("app/"))

@@ -159,7 +159,8 @@ class Node:
         """Deletes all keys that begin with `prefix` in one step, and waits like `set`.
 
         Raises:
-            ValueError: `prefix` is empty, or begins with a slash.
+            ValueError: `prefix` is empty, begins with a slash, or ends in a letter or a digit. Name a folder, such as
+                "app/".
         """
         prefix = _arguments.deleted_prefix(prefix)
         seconds = _arguments.timeout(timeout)

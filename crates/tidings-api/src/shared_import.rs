@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::num::NonZeroUsize;
 
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -91,15 +92,14 @@ fn describe_without_content(error: &serde_json::Error) -> String {
     }
 }
 
-/// Refuses to prune `prefix` if that looks like an unset variable, a typing error or the wrong file.
-pub fn check_pruning(keys: &PackedKeys, prefix: &str) -> Result<(), ImportError> {
+/// Removes the keys outside the `prefix` to prune, and returns their number. Fails if the prefix looks like an unset
+/// variable, a typing error or the wrong file.
+pub fn restrict_to_prefix(keys: &mut PackedKeys, prefix: &str) -> Result<Option<NonZeroUsize>, ImportError> {
     if prefix.is_empty() {
-        Err(ImportError::EmptyPrefix)
-    } else if keys.iter().any(|(name, ..)| name.starts_with(prefix)) {
-        Ok(())
-    } else {
-        Err(ImportError::NothingUnderPrefix(prefix.to_owned()))
+        return Err(ImportError::EmptyPrefix);
     }
+    let ignored = NonZeroUsize::new(keys.retain_prefix(prefix));
+    if keys.is_empty() { Err(ImportError::NothingUnderPrefix(prefix.to_owned())) } else { Ok(ignored) }
 }
 
 impl Collector {

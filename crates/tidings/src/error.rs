@@ -294,6 +294,14 @@ pub enum Error {
         /// The value for [`Builder::adopt_key`](crate::Builder::adopt_key) that keeps the shared keys.
         fingerprint: String,
     },
+    /// The prefix of the keys to delete or replace ends in a letter or a digit. Nothing was written.
+    #[error(
+        "the prefix {prefix:?} ends in a letter or a digit, so it could also delete keys in other folders"
+    )]
+    AmbiguousPrefix {
+        /// The rejected prefix.
+        prefix: String,
+    },
 }
 
 /// Reports an invalid key as a rejected write.
@@ -434,6 +442,12 @@ impl Error {
                  write"
             }
             Self::Stopped => "start the node again",
+            Self::AmbiguousPrefix { prefix } => {
+                return Some(format!(
+                    "to name the folder, end it with a slash, as in {:?}",
+                    format!("{prefix}/")
+                ));
+            }
             Self::OutsidePrefix { .. } => "pass whole keys, including the prefix",
             Self::InvalidKeys { .. } => "pass one encryption key per line, each 32 random bytes in base64",
             Self::Thread(_) => "check this machine's limits on threads, open files and memory",

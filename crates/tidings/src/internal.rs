@@ -13,6 +13,7 @@ pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscripti
 pub use crate::services::drain::wait_for_write_propagation;
 pub use crate::services::lookup_changes::watch_registrations;
 pub use crate::services::node_methods::settled_membership;
+pub use crate::shared::prefix::check_deleted_prefix;
 pub use crate::topics::node_methods::publish_with_receipt;
 pub use crate::topics::publish_receipt::PublishReceipt;
 
@@ -48,5 +49,5 @@ pub mod shared {
     pub use crate::shared::scoped_reads::{history, peek, ready_store, scope_changed};
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;
-    pub use crate::shared::writing::effects;
+    pub use crate::shared::writing::{delete_starting_with, effects};
 }

@@ -26,6 +26,7 @@ mod handover;
 pub(crate) mod link;
 pub(crate) mod node_methods;
 pub(crate) mod packed_keys;
+pub(crate) mod prefix;
 mod previous_files;
 pub(crate) mod reader;
 pub(crate) mod scope;
@@ -53,6 +54,7 @@ use self::watchers::Subscription;
 use self::writing::WriteRequest;
 use crate::error::Error;
 use crate::node::Node;
+
 use crate::readers::snapshot::SnapshotReader;
 use crate::runtime::reader_as_stream::impl_into_stream;
 
@@ -141,21 +143,13 @@ impl SharedKeys {
 
     /// Deletes the keys whose names begin with `prefix`, in one step like [`set_all`](Self::set_all). The result
     /// includes recent earlier deletions, because they may not be confirmed yet.
+    ///
+    /// # Errors
+    /// Returns [`Error::AmbiguousPrefix`] if `prefix` ends in a letter or a digit, because `envs/pr-4` would also
+    /// delete `envs/pr-42/`.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
-        let mut writes = self.apply(WriteRequest::DeletePrefix(prefix.to_owned())).await?;
-        let store = self.ready_store().await?;
-        let is_earlier_deletion = |record: &&SharedRecord| {
-            record.is_deleted() && writes.binary_search_by(|write| write.record().cmp(&Some(record))).is_err()
-        };
-        let earlier: Vec<_> = store.records(prefix).filter(is_earlier_deletion).collect();
-        if !earlier.is_empty() {
-            let id = self.node.run_in_driver(|driver, now| driver.core.confirm_shared_store(now)).await??;
-            writes.extend(
-                self.new_writes(earlier.into_iter().map(|record| (record, SharedEffect::Unchanged)), id),
-            );
-            writes.sort_by(|one, other| one.record.cmp(&other.record));
-        }
-        Ok(writes)
+        prefix::check_deleted_prefix(prefix)?;
+        writing::delete_starting_with(self, prefix).await
     }
 
     /// Returns the shared key `name`, or `None` if it does not exist.

@@ -1,5 +1,7 @@
 //! The JSON bodies of `/v1/shared`, and the part of the status that describes the shared keys.
 
+use std::num::NonZeroUsize;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use schemars::JsonSchema;
@@ -124,6 +126,9 @@ pub struct ImportedKeyBody {
 pub struct SharedImportResultBody {
     /// The number of keys in the import, including those that it left unchanged.
     pub imported: usize,
+    /// The number of further keys that were ignored, because they are outside the pruned prefix. Absent if it is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored: Option<NonZeroUsize>,
     /// Absent from the answer of an agent of 0.1.5.
     #[serde(flatten)]
     pub counts: Option<SharedEffectCountsBody>,

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tidings::internal::check_deleted_prefix;
 use tidings::shared::SharedRecord;
 use tidings_api::bodies::shared_keys::{
     SharedKeyBody, SharedListBody, SharedPrefixDeletionBody, SharedWriteBody,
@@ -50,8 +51,8 @@ pub enum SharedCommand {
         /// The name of the key
         #[arg(required_unless_present = "prefix")]
         key: Option<String>,
-        /// Delete all keys whose names begin with this text, in one step. End it with a slash to name a folder
-        #[arg(long, conflicts_with = "key")]
+        /// Delete all keys in this folder, such as app/, in one step
+        #[arg(long, conflicts_with = "key", value_parser = parse_deleted_prefix)]
         prefix: Option<String>,
         #[command(flatten)]
         args: SharedWriteArgs,
@@ -151,6 +152,13 @@ impl PrefixArgs {
         }
         Ok((body, list))
     }
+}
+
+/// Checks the prefix here too, because an agent of an earlier release accepts any.
+fn parse_deleted_prefix(prefix: &str) -> Result<String, String> {
+    check_deleted_prefix(prefix)
+        .map_err(|error| format!("{error}: {}", error.suggested_fix().unwrap_or_default()))?;
+    Ok(prefix.to_owned())
 }
 
 fn write_path(key: &str, wait: Duration) -> String {

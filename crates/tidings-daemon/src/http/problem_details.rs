@@ -308,7 +308,7 @@ impl From<Error> for Problem {
             ProblemKind::NoSuchNode
         } else if let Error::Service(_) | Error::Registration(_) = &error {
             ProblemKind::InvalidService
-        } else if let Error::Topic(_) | Error::Position = &error {
+        } else if let Error::Topic(_) | Error::Position | Error::AmbiguousPrefix { .. } = &error {
             ProblemKind::BadRequest
         } else if let Error::Publish(cause) = &error {
             if matches!(cause, PublishError::TooLong { .. }) {

@@ -41,6 +41,7 @@ impl Error {
             | Self::Registration(_)
             | Self::Limit(_)
             | Self::OutsidePrefix { .. }
+            | Self::AmbiguousPrefix { .. }
             | Self::Publish(PublishError::TooLong { .. })
             | Self::Shared(SharedError::Name | SharedError::ValueTooLong { .. })
             | Self::Write(

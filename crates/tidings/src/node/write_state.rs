@@ -8,6 +8,7 @@ use tidings_core::{Key, Lifetime, Request, Revision, Value, Version, WriteError}
 use super::{Node, WRITE_RETRY_TIMEOUT};
 use crate::driver::Command;
 use crate::error::Error;
+use crate::shared::prefix::check_deleted_prefix;
 
 /// # Writing own keys
 ///
@@ -98,8 +99,8 @@ impl Node {
     /// are deleted. If there is no difference, nothing is written, so a program can publish its whole list
     /// whenever it likes. The new values are permanent, like those of [`set`](Self::set).
     ///
-    /// The keys of registrations (`service/`), maintenance (`service/_maintenance`) and rate limits (`limit/`) are
-    /// deleted only if `prefix` starts with that text.
+    /// The keys of registrations (`service/`) and rate limits (`limit/`) are deleted only if `prefix` starts with
+    /// that text. The node's maintenance is never deleted.
     ///
     /// Deleted keys count towards the [limits](crate::Builder::state_limits) during the write, so the node needs
     /// room for the old and the new keys together. Without that room, first replace the list with an empty one.
@@ -122,7 +123,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::OutsidePrefix`] if a key does not start with `prefix`. Otherwise fails like
+    /// Returns [`Error::AmbiguousPrefix`] if `prefix` ends in a letter or a digit, because `task` would also replace
+    /// `tasks/`, and [`Error::OutsidePrefix`] if a key does not start with `prefix`. Otherwise fails like
     /// [`set`](Self::set).
     ///
     /// # Cancel safety
@@ -132,6 +134,7 @@ impl Node {
         prefix: &str,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Version, Error> {
+        check_deleted_prefix(prefix)?;
         let pairs = parse_pairs(pairs)?;
         if let Some((key, _)) = pairs.iter().find(|(key, _)| !key.starts_with(prefix)) {
             return Err(Error::OutsidePrefix { key: key.clone(), prefix: prefix.to_owned() });

@@ -25,6 +25,13 @@ impl PackedKeys {
         self.keys.push((name_start..self.names.len(), value_start..self.values.len(), flags));
     }
 
+    /// Removes the keys outside `prefix`, and returns their number.
+    pub fn retain_prefix(&mut self, prefix: &str) -> usize {
+        let count = self.keys.len();
+        self.keys.retain(|(name, ..)| self.names[name.clone()].starts_with(prefix));
+        count - self.keys.len()
+    }
+
     /// Returns whether there is no key.
     #[must_use]
     pub fn is_empty(&self) -> bool {

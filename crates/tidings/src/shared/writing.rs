@@ -67,6 +67,24 @@ impl WriteRequest {
     }
 }
 
+/// Like [`delete_prefix`](SharedKeys::delete_prefix), but takes any text, as Consul does.
+pub async fn delete_starting_with(shared: &SharedKeys, prefix: &str) -> Result<Vec<SharedWrite>, Error> {
+    let mut writes = shared.apply(WriteRequest::DeletePrefix(prefix.to_owned())).await?;
+    let store = shared.ready_store().await?;
+    let is_earlier_deletion = |record: &&SharedRecord| {
+        record.is_deleted() && writes.binary_search_by(|write| write.record().cmp(&Some(record))).is_err()
+    };
+    let earlier: Vec<_> = store.records(prefix).filter(is_earlier_deletion).collect();
+    if !earlier.is_empty() {
+        let id = shared.node.run_in_driver(|driver, now| driver.core.confirm_shared_store(now)).await??;
+        writes.extend(
+            shared.new_writes(earlier.into_iter().map(|record| (record, SharedEffect::Unchanged)), id),
+        );
+        writes.sort_by(|one, other| one.record.cmp(&other.record));
+    }
+    Ok(writes)
+}
+
 impl SharedKeys {
     /// Carries out `request` in one step, and waits until its records are saved and visible.
     pub(super) async fn apply(&self, request: WriteRequest) -> Result<Vec<SharedWrite>, Error> {

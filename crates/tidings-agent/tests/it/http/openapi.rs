@@ -178,7 +178,12 @@ fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
     client.request(ann, 200, "PUT /v1/shared/a%2Fb?flags=1", b"text");
     client.request(ann, 200, "GET /v1/shared/a%2Fb", b"");
     client.request(ann, 200, "POST /v1/shared", br#"{"keys": [{"key": "a", "value": "text"}]}"#);
-    client.request(ann, 200, "POST /v1/shared?dry_run&prune=a", br#"{"keys": [{"key": "a", "value": ""}]}"#);
+    client.request(
+        ann,
+        200,
+        "POST /v1/shared?dry_run&prune=a/",
+        br#"{"keys": [{"key": "a/b", "value": ""}]}"#,
+    );
     client.request(ann, 200, "GET /v1/shared?prefix=a", b"");
     client.request(ann, 200, "GET /v1/shared?separator=/&limit=2", b"");
     client.request(ann, 200, "DELETE /v1/shared?prefix=b", b"");

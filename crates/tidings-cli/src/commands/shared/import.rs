@@ -11,7 +11,7 @@ use tidings_api::bodies::shared_keys::{
 use tidings_api::error::CliError;
 use tidings_api::text_format::{escape_for_terminal, format_count};
 
-use super::{SharedWriteArgs, TRANSFER_TIMEOUT, finish_write, import_file};
+use super::{SharedWriteArgs, TRANSFER_TIMEOUT, finish_write, import_file, parse_deleted_prefix};
 use crate::client::percent_encode;
 use crate::output;
 
@@ -20,8 +20,8 @@ pub struct ImportArgs {
     /// The output of `tidings shared export` or `consul kv export`, `-` for stdin, or a `shared-` directory from a
     /// data directory
     file: PathBuf,
-    /// Also delete the keys under this prefix that the file lacks. End it with a slash to name a folder
-    #[arg(long, value_name = "PREFIX")]
+    /// Replace only this folder, such as app/: delete its keys that the file lacks, and ignore the file's other keys
+    #[arg(long, value_name = "PREFIX", value_parser = parse_deleted_prefix)]
     prune: Option<String>,
     /// Write nothing, and print the keys that would be added, changed and deleted
     #[arg(long)]
@@ -31,7 +31,8 @@ pub struct ImportArgs {
 }
 
 pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) -> Result<(), CliError> {
-    let body = encode(import_file::read(file, prune.as_deref())?);
+    let (keys, ignored) = import_file::read(file, prune.as_deref())?;
+    let body = encode(keys);
     let client = write_args.client()?;
     // An agent closes the connection on a large body that it does not want, which would hide the reason. An
     // empty import gets that reason.
@@ -40,11 +41,10 @@ pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) 
     path.extend(prune.as_ref().map(|prefix| format!("&prune={}", percent_encode(prefix))));
     path.extend(dry_run.then_some("&dry_run=true"));
     let response = client.with_timeout(write_args.wait + TRANSFER_TIMEOUT).post_bytes(&path, &body)?;
-    output::print_object(write_args.client_args.output_args.output, &response, |result| {
-        Ok(describe(&result))
-    })?;
-    let SharedImportResultBody { warning, hint, .. } = output::parse_response(&response)?;
-    finish_write(warning, hint.as_deref())
+    let result = SharedImportResultBody { ignored, ..output::parse_response(&response)? };
+    let json = serde_json::to_string(&result).expect("strings and numbers can be serialized");
+    output::print_object(write_args.client_args.output_args.output, &json, |result| Ok(describe(&result)))?;
+    finish_write(result.warning, result.hint.as_deref())
 }
 
 fn encode(keys: PackedKeys) -> Vec<u8> {
@@ -63,6 +63,9 @@ fn describe(result: &SharedImportResultBody) -> String {
     let _ = write!(text, "{verb} {}", format_count(result.imported, "key"));
     if let Some(SharedEffectCountsBody { added, changed, deleted }) = result.counts {
         let _ = write!(text, ": {added} added, {changed} changed, {deleted} deleted");
+    }
+    if let Some(ignored) = result.ignored {
+        let _ = write!(text, "\nignored {} outside the pruned folder", format_count(ignored.get(), "key"));
     }
     text
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use tidings::internal::decode_text;
@@ -13,7 +14,11 @@ use tidings_api::user_input::read_within;
 /// The size of a full store's export if JSON has to escape every byte.
 const MAX_FILE_BYTES: usize = 512 << 20;
 
-pub(super) fn read(path: &Path, pruned_prefix: Option<&str>) -> Result<PackedKeys, CliError> {
+/// Returns the keys to import, and the number of those that are ignored because they are outside `pruned_prefix`.
+pub(super) fn read(
+    path: &Path,
+    pruned_prefix: Option<&str>,
+) -> Result<(PackedKeys, Option<NonZeroUsize>), CliError> {
     let refuse = |reason: String, fix| {
         CliError::new(ExitKind::Failed, format!("cannot import {}: {reason}", path.display()), fix)
     };
@@ -23,7 +28,7 @@ pub(super) fn read(path: &Path, pruned_prefix: Option<&str>) -> Result<PackedKey
         refuse(error.to_string(), fix)
     };
     let invalid = |error: ImportError| refuse(error.to_string(), error.fix());
-    let keys = if path.is_dir() {
+    let mut keys = if path.is_dir() {
         read_directory(path).map_err(unreadable)?
     } else {
         let bytes = read_bytes(path).map_err(unreadable)?;
@@ -31,10 +36,9 @@ pub(super) fn read(path: &Path, pruned_prefix: Option<&str>) -> Result<PackedKey
             decode_text(&bytes).map_err(|error| refuse(error.to_string(), "save the file as UTF-8"))?;
         shared_import::parse(&text).map_err(invalid)?
     };
-    if let Some(prefix) = pruned_prefix {
-        shared_import::check_pruning(&keys, prefix).map_err(invalid)?;
-    }
-    Ok(keys)
+    let ignored =
+        pruned_prefix.map_or(Ok(None), |prefix| shared_import::restrict_to_prefix(&mut keys, prefix));
+    Ok((keys, ignored.map_err(invalid)?))
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {

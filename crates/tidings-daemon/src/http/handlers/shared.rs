@@ -14,6 +14,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tidings::internal::check_deleted_prefix;
 use tidings::internal::shared::{SharedEffect, SharedScope, effects, peek};
 use tidings::shared::{SharedRecord, SharedWrite};
 use tidings_api::bodies::shared_keys::{SharedKeyBody, SharedPrefixDeletionBody, SharedWriteBody};
@@ -61,7 +62,8 @@ pub(crate) struct SharedWriteParams {
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct SharedPrefixDeletionParams {
-    /// Deletes the keys whose names begin with this text, which must not be empty.
+    /// Deletes the keys whose names begin with this text, such as `app/`. It must not be empty, or end in a letter or a
+    /// digit.
     #[serde(default)]
     prefix: String,
     /// How long to wait for another node to confirm the deletion. The default is `10s`, and the maximum is one hour.
@@ -169,6 +171,7 @@ pub(crate) async fn delete_shared_prefix(
         let fix = "check for an unset variable, and name a folder such as app/";
         return Err(Problem::new(ProblemKind::BadRequest, detail, fix));
     }
+    check_deleted_prefix(&prefix)?;
     let writes = state.delete_shared(client, SharedScope::Prefix(prefix.clone())).await?;
     let deleted = effects(&writes).filter(|(_, effect)| *effect == SharedEffect::Deleted).count();
     let hint =

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings::internal::shared::{SharedItem, SharedScope, SharedStore, peek, ready_store, scope_changed};
+use tidings::internal::shared::{
+    SharedItem, SharedScope, SharedStore, delete_starting_with, peek, ready_store, scope_changed,
+};
 use tidings::internal::{may_miss_running_member, unheard_seeds};
 use tidings::shared::{SharedError, SharedKeys, SharedWrite};
 use tidings::{Error, Value};
@@ -136,7 +138,7 @@ impl AppState {
                     let write = shared.delete(&name).await?;
                     Ok(Vec::from_iter(write.record().is_some().then_some(write)))
                 }
-                SharedScope::Prefix(prefix) => shared.delete_prefix(&prefix).await,
+                SharedScope::Prefix(prefix) => delete_starting_with(&shared, &prefix).await,
             }
         };
         let writes = write_and_log(client, delete).await?;

@@ -104,12 +104,9 @@ async fn the_keys_of_the_library_are_spared_unless_the_prefix_lies_among_them() 
     limit.try_acquire(1).unwrap();
     node.set("service_port", "1").await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    for (prefix, expected) in [
-        ("service", "limit/api service/_maintenance service/web/1"),
-        ("", "limit/api service/_maintenance service/web/1"),
-        ("service/", "limit/api service/_maintenance"),
-        ("service/_maintenance", "limit/api"),
-    ] {
+    for (prefix, expected) in
+        [("", "limit/api service/_maintenance service/web/1"), ("service/", "limit/api service/_maintenance")]
+    {
         node.replace_prefix(prefix, NOTHING).await.unwrap();
         let pairs = own_keys(&node).await;
         assert_eq!(Vec::from_iter(pairs.iter().flat_map(|pair| pair.split('=').next())).join(" "), expected);

@@ -54,7 +54,7 @@ async fn watch_follows_only_its_prefix_and_survives_cancellation() -> Result<(),
     assert!(timeout(MINUTE, watch.next()).await.is_err());
     ann.shared()?.delete("color").await?;
     assert_eq!(watch.next().await.unwrap().records, []);
-    bob.shared()?.delete_prefix("col").await?[0].confirmed().await?;
+    bob.shared()?.delete_prefix("").await?[0].confirmed().await?;
     bob.stop().await;
     assert_eq!(watch.next().await, None);
     Ok(())
@@ -224,12 +224,12 @@ async fn cancelled_leave_does_not_strand_a_holder() -> Result<(), Error> {
 async fn deletion_of_a_prefix_is_not_confirmed_by_a_restart() -> Result<(), Error> {
     let dir = TempDir::new().unwrap();
     let node = start_on_disk(&dir, "shop").await?;
-    node.shared()?.set("color", "red").await?;
-    node.shared()?.delete_prefix("col").await?;
+    node.shared()?.set("app/color", "red").await?;
+    node.shared()?.delete_prefix("app/").await?;
     node.stop().await;
     let node = start_on_disk(&dir, "shop").await?;
     let index = node.shared()?.list("").await?.index;
-    let writes = node.shared()?.delete_prefix("col").await?;
+    let writes = node.shared()?.delete_prefix("app/").await?;
     assert_eq!(node.shared()?.list("").await?.index, index);
     assert!(timeout(Duration::from_millis(200), writes[0].confirmed()).await.is_err());
     node.stop().await;
@@ -470,5 +470,21 @@ async fn new_cluster_is_ready_as_soon_as_its_last_seed_is_a_member() -> Result<(
     };
     let (ann, bob, _cid) = tokio::try_join!(delay_at(&ann), delay_at(&bob), start("cid"))?;
     assert_eq!([ann, bob], [Duration::ZERO; 2]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn prefix_without_its_slash_deletes_nothing() -> Result<(), Error> {
+    let (ann, _bob) = start_pair(&Network::new()).await?;
+    ann.shared()?.set("envs/pr-42/a", "1").await?;
+    ann.set("envs/pr-42/a", "1").await?;
+    let shared_error = ann.shared()?.delete_prefix("envs/pr-4").await.unwrap_err();
+    let owned_error = ann.replace_prefix("envs/pr-4", [("envs/pr-4/a", "1")]).await.unwrap_err();
+    for error in [shared_error, owned_error] {
+        assert_eq!(error.kind(), tidings::ErrorKind::InvalidInput);
+        assert!(error.suggested_fix().unwrap().contains("\"envs/pr-4/\""), "{error:?}");
+    }
+    assert!(ann.shared()?.get("envs/pr-42/a").await?.is_some());
+    assert!(ann.get("ann", "envs/pr-42/a").await?.is_some());
     Ok(())
 }

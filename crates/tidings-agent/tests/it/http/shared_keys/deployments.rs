@@ -96,6 +96,55 @@ fn empty_or_mistyped_prefix_deletes_and_exports_nothing() {
 }
 
 #[test]
+fn prefix_without_its_slash_is_refused_except_by_the_consul_api() {
+    let agent = Agent::start("ann", &["--consul", "127.0.0.1:0", "--consul-kv", "on"]);
+    import(&agent, &file(&[("envs/pr-4/a", "1"), ("envs/pr-42/a", "1")]), &[]);
+    let before = agent.get_json("/v1/shared");
+    let push = file(&[("envs/pr-4/a", "2")]);
+    for (method, query) in [("DELETE", "prefix"), ("POST", "prune"), ("POST", "dry_run&prune")] {
+        let body = if method == "POST" { push.as_bytes() } else { b"" };
+        let response = agent.request(method, &format!("/v1/shared?{query}=envs/pr-4"), body);
+        response.assert_problem_json(400, "bad-request");
+        assert!(response.json()["fix"].as_str().unwrap().contains("\"envs/pr-4/\""));
+    }
+    // Code 2 shows that the command itself refuses, as it must for an agent of an earlier release.
+    for args in [
+        &["shared", "delete", "--prefix", "envs/pr-4"][..],
+        &["shared", "import", "-", "--prune", "envs/pr-4"],
+    ] {
+        let output = agent.run_cli(args);
+        assert!(output.exit_code == Some(2) && output.stderr.contains("\"envs/pr-4/\""), "{}", output.stderr);
+    }
+    assert_eq!(agent.get_json("/v1/shared"), before);
+    assert_eq!(kv_status(&agent, "DELETE", "envs/pr-4?recurse"), 200);
+    assert_eq!(agent.get_json("/v1/shared")["keys"], json!([]));
+}
+
+#[test]
+fn one_folder_is_restored_from_a_whole_backup() {
+    let agent = Agent::start("ann", &[]);
+    let backup = file(&[("app/color", "red"), ("billing/limit", "1"), ("billing/old", "1")]);
+    import(&agent, &file(&[("app/color", "blue"), ("app/new", "1"), ("billing/limit", "2")]), &[]);
+    let billing = agent.get_json("/v1/shared?prefix=billing/");
+    assert_eq!(
+        import(&agent, &backup, &["--prune", "app/", "--dry-run"]).stdout,
+        "change app/color\ndelete app/new\nwould import 1 key: 0 added, 1 changed, 1 deleted\n\
+         ignored 2 keys outside the pruned folder\n"
+    );
+    let output = import(&agent, &backup, &["--prune", "app/", "-o", "json"]).stdout;
+    assert_eq!(
+        serde_json::from_str::<Value>(&output).unwrap(),
+        json!({"imported": 1, "ignored": 2, "added": 0, "changed": 1, "deleted": 1, "confirmed": false})
+    );
+    for path in ["/v1/shared?prune=app/&dry_run", "/v1/shared?prune=app/"] {
+        let result = agent.request("POST", path, backup.as_bytes()).json();
+        assert_eq!([&result["imported"], &result["ignored"], &result["added"]], [1, 2, 0]);
+    }
+    assert_eq!(agent.run_cli_ok(&["shared", "get", "app/color"]), "red");
+    assert_eq!(agent.get_json("/v1/shared?prefix=billing/"), billing);
+}
+
+#[test]
 fn folder_is_deleted_only_by_its_prefix_and_is_one_change() {
     let (ann, bob) = start_pair(&[]);
     // Most of so many tombstones lose their writer before they spread.

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tidings::internal::check_deleted_prefix;
 use tidings::internal::shared::{PackedKeys, SharedEffect, effects, import_packed, preview_import};
 use tidings::shared::SharedRecord;
 use tidings_api::bodies::shared_keys::{
@@ -32,7 +33,8 @@ pub(crate) struct SharedImportParams {
     #[serde(default, deserialize_with = "optional_duration_serde::deserialize")]
     #[schemars(with = "Option<String>")]
     wait: Option<Duration>,
-    /// Also deletes the keys under this prefix that the import lacks. The import must have a key under it.
+    /// Replaces only this folder, such as `app/`: deletes its keys that the import lacks, and ignores the import's other
+    /// keys. The prefix must not end in a letter or a digit, and the import must have a key under it.
     prune: Option<String>,
     /// Writes nothing, and lists the keys that would be added, changed and deleted.
     #[serde(default)]
@@ -50,21 +52,31 @@ pub(crate) async fn import_shared_keys(
     let wait = confirmation_wait(wait, &headers)?;
     let shared = state.writable_shared()?;
     let turn = state.import_turn.lock().await;
-    let keys = read_import(body, prune.clone()).await?;
+    let mut keys = read_import(body).await?;
+    let mut ignored = None;
+    if let Some(prefix) = &prune {
+        check_deleted_prefix(prefix)?;
+        ignored = shared_import::restrict_to_prefix(&mut keys, prefix).map_err(to_problem)?;
+    }
     let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
     if dry_run {
         let batch = preview_import(&shared, keys, prune).await?;
         let changes = Some(batch.effects().filter_map(describe_effect).collect());
-        return Ok(Json(SharedImportResultBody { changes, hint, ..count(batch.effects()) }).into_response());
+        return Ok(
+            Json(SharedImportResultBody { ignored, changes, hint, ..count(batch.effects()) }).into_response()
+        );
     }
     let writes = write_and_log(client, async move { import_packed(&shared, keys, prune).await }).await?;
     drop(turn);
     let Outcome { status, confirmed, warning } = state.confirm_shared(&writes, wait).await.into();
-    Ok((status, Json(SharedImportResultBody { confirmed, warning, hint, ..count(effects(&writes)) }))
+    Ok((
+        status,
+        Json(SharedImportResultBody { ignored, confirmed, warning, hint, ..count(effects(&writes)) }),
+    )
         .into_response())
 }
 
-async fn read_import(body: Body, pruned_prefix: Option<String>) -> Result<PackedKeys, Problem> {
+async fn read_import(body: Body) -> Result<PackedKeys, Problem> {
     let bytes = read_large_body(body, MAX_IMPORT_BYTES).await.ok_or_else(|| {
         let detail = format!("the import is incomplete or larger than {MAX_IMPORT_BYTES} bytes");
         Problem::new(
@@ -73,13 +85,7 @@ async fn read_import(body: Body, pruned_prefix: Option<String>) -> Result<Packed
             "send the values in `value_base64`, or use `tidings shared import`",
         )
     })?;
-    let parse = move || {
-        let keys = shared_import::parse(&decode_body(&bytes)?).map_err(to_problem)?;
-        if let Some(prefix) = pruned_prefix {
-            shared_import::check_pruning(&keys, &prefix).map_err(to_problem)?;
-        }
-        Ok(keys)
-    };
+    let parse = move || shared_import::parse(&decode_body(&bytes)?).map_err(to_problem);
     spawn_blocking(parse).await.map_err(|_| tidings::Error::Stopped)?
 }
 
@@ -104,6 +110,7 @@ fn count<'a>(effects: impl Iterator<Item = (&'a SharedRecord, SharedEffect)>) ->
     }
     SharedImportResultBody {
         imported,
+        ignored: None,
         counts: Some(counts),
         changes: None,
         confirmed: false,

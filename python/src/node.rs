@@ -69,7 +69,7 @@ pub(crate) fn start(
             Err(Error::DataDir { source, .. }) if matches!(source.kind(), StorageFull | QuotaExceeded) => {
                 // The node still merges the saved keys, which must be those of its installation.
                 check_safety(&with_data_dir).await?;
-                (builder.start().await?, false)
+                (builder.in_memory().start().await?, false)
             }
             result => (result?, true),
         };

@@ -375,6 +375,8 @@ fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
     }
     if let Some(dir) = &config.data_dir {
         builder = builder.data_dir(dir);
+    } else {
+        builder = builder.in_memory();
     }
     if let Some(file) = &config.encryption_key_file {
         builder = builder.key_file(file);

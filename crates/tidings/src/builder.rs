@@ -88,6 +88,7 @@ pub struct Builder {
     /// Whether the node must meet another node before it counts as joined.
     expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
+    is_memory_chosen: bool,
     remembers_peers: bool,
     has_shared_keys: bool,
     are_seeds_hosts: bool,
@@ -134,6 +135,7 @@ impl Builder {
             saved_seed_addresses: SavedAnswers::new(),
             expects_other_nodes: false,
             data_dir: None,
+            is_memory_chosen: false,
             remembers_peers: true,
             has_shared_keys: false,
             are_seeds_hosts: false,

@@ -302,6 +302,12 @@ pub enum Error {
         /// The rejected prefix.
         prefix: String,
     },
+    /// The node has shared keys, but neither a [data directory](crate::Builder::data_dir) nor an explicit
+    /// [choice of memory](crate::Builder::in_memory).
+    #[error(
+        "the node has shared keys but no data directory, so a restart of the cluster would lose confirmed writes"
+    )]
+    DataDirRequired,
 }
 
 /// Reports an invalid key as a rejected write.
@@ -367,6 +373,9 @@ impl Error {
             Self::KeysInMemory => {
                 "rotate with three rolling restarts: add the new key as the second line, make it the first, and \
                  then remove the old key"
+            }
+            Self::DataDirRequired => {
+                "call `data_dir(PATH)` to save the keys, or `in_memory()` to accept that loss"
             }
             Self::NoKeys => "restart the node with a key file",
             Self::KeyRequired => {

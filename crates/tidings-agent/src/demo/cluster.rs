@@ -406,6 +406,7 @@ impl DemoCluster {
     async fn start_node(&self, name: &str, node_index: u64, rng_seed: u64) -> Result<Node, Error> {
         let node = Node::builder(name)
             .shared_keys(true)
+            .in_memory()
             .cluster("demo")
             .listen((Ipv4Addr::LOCALHOST, 0))
             .seeds(self.seed_address.map(|seed| seed.to_string()))

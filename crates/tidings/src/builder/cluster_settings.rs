@@ -90,7 +90,9 @@ impl Builder {
     /// Sets whether the node takes part in the [shared keys](crate::shared). By default, it only relays recent
     /// writes, unless it has [neighbours](Self::neighbours), which may depend on it for the rest.
     ///
-    /// A node that takes part holds the whole store, and saves it in its data directory.
+    /// A node that takes part holds the whole store, and saves it in its data directory. If you turn this on, also
+    /// call [`data_dir`](Self::data_dir) or [`in_memory`](Self::in_memory), unless the node is on a test
+    /// [network](Self::network).
     #[must_use]
     pub fn shared_keys(mut self, is_enabled: bool) -> Self {
         self.has_shared_keys = is_enabled;

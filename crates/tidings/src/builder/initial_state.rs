@@ -56,6 +56,14 @@ impl Builder {
         self
     }
 
+    /// Lets a node with [shared keys](Self::shared_keys) start without a [data directory](Self::data_dir). Even
+    /// confirmed writes are then lost if all nodes that have them stop. This has no effect on a node with a directory.
+    #[must_use]
+    pub fn in_memory(mut self) -> Self {
+        self.is_memory_chosen = true;
+        self
+    }
+
     /// Sets whether the node looks for the peers that its data directory lists, and reports those that are missing.
     /// It does by default. Turn this off if the program always knows the current peers, and passes them as seeds.
     #[must_use]

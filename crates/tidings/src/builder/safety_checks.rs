@@ -31,6 +31,11 @@ impl Builder {
         if lacks_key && self.uses_sockets() && !is_loopback_only { Err(Error::KeyRequired) } else { Ok(()) }
     }
 
+    pub(super) fn require_data_dir(&self) -> Result<(), Error> {
+        let lacks_storage = self.data_dir.is_none() && !self.is_memory_chosen && self.network.is_none();
+        if self.has_shared_keys && lacks_storage { Err(Error::DataDirRequired) } else { Ok(()) }
+    }
+
     /// Checks that the locked data directory belongs to the installation of `encryptor`, and records its keys.
     pub(super) fn enter_installation(
         &self,

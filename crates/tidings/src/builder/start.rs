@@ -66,6 +66,7 @@ impl Builder {
     ///   the advertised address.
     /// - [`Error::Bind`] if the listen address cannot be bound.
     /// - [`Error::KeyRequired`] if other machines could reach the node, and it has no encryption key.
+    /// - [`Error::DataDirRequired`] if the node has shared keys, and no place for them was chosen.
     /// - [`Error::OtherInstallation`] or [`Error::LoopbackStore`] if the data directory may belong to another cluster.
     /// - [`Error::DataDir`], [`Error::DataDirInUse`] or [`Error::DataDirOfAnother`] if the data directory
     ///   cannot be used.
@@ -106,6 +107,7 @@ impl Builder {
     ) -> Result<Node, Error> {
         let name = NodeName::new(&self.name)?;
         self.initial_state_error.clone().map_or(Ok(()), Err)?;
+        self.require_data_dir()?;
         let seeds = self.parse_seeds_or_neighbours()?;
         let has_seeds = !seeds.is_empty();
         let isolation = NoLivePeersFlag::default();

@@ -35,6 +35,7 @@ impl Error {
             | Self::LinkLocal { .. }
             | Self::InvalidKeys { .. }
             | Self::KeyRequired
+            | Self::DataDirRequired
             | Self::Topic(_)
             | Self::Position
             | Self::Service(_)

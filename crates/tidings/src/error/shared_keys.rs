@@ -4,7 +4,7 @@ use tidings_core::SharedError;
 
 pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
     Some(match error {
-        SharedError::Disabled => "start the node with `Builder::shared_keys(true)`",
+        SharedError::Disabled => "start the node with `Builder::shared_keys(true)` and a `data_dir`",
         SharedError::Name => "choose a name such as config/color",
         SharedError::ValueTooLong { .. } => "store the data elsewhere and share its location, or split it",
         SharedError::Full { .. } => "delete keys that are no longer needed, or store large values elsewhere",

@@ -66,3 +66,13 @@ async fn store_from_loopback_is_refused_on_a_network_even_with_the_same_key() {
     let result = has_url(on_network().encryption_keys(&key), dir.path()).await;
     assert!(matches!(result, Err(Error::LoopbackStore { .. })), "{result:?}");
 }
+
+#[tokio::test]
+async fn shared_keys_need_a_data_dir_or_a_choice_of_memory() {
+    let builder = on_loopback().shared_keys(true);
+    let error = builder.clone().start().await.unwrap_err();
+    assert_eq!(error.kind(), tidings::ErrorKind::InvalidInput);
+    let fix = error.suggested_fix().unwrap();
+    assert!(fix.contains("data_dir(") && fix.contains("in_memory()"), "{fix}");
+    builder.in_memory().start().await.unwrap().stop().await;
+}

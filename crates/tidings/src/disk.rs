@@ -17,6 +17,7 @@
 //! - An unreadable journal is quarantined (renamed). The node starts from the slots and reports the loss.
 //! - If no slot is intact, the damaged slots are quarantined and reported, and the node starts as on an empty
 //!   disk. Its generation then comes from the wall clock and from what other nodes remember about it.
+//! - Slots that are older than the journal or its count are used, and the loss is reported.
 //! - Missing or empty slots are reported too, unless no other file shows that the directory has been used.
 //!
 //! # Other files
@@ -107,7 +108,7 @@ struct NextWritePosition {
     /// The index of the state file (slot) to overwrite next. Invariant: this slot never holds the only copy
     /// of the newest state.
     next_state_slot: usize,
-    /// The sequence number of the newest intact snapshot of the state.
+    /// The sequence number of the latest snapshot of the state.
     snapshot_sequence: u64,
     /// The journal to which changes are appended. `None` if the full state must be written first.
     journal: Option<Journal>,
@@ -237,7 +238,7 @@ impl<S: StateFormat> Disk<S> {
             self.was_restored.store(true, Ordering::Relaxed);
         }
         if let Some(lock) = &self.lock {
-            lock.mark_directory_used();
+            lock.mark_directory_used(write_position.journal.as_ref().is_some_and(Journal::is_preallocated));
         }
         Ok(())
     }
@@ -480,6 +481,9 @@ impl<S: StateFormat> Disk<S> {
     fn recover_state(&self, slot_scan: StateSlotScan<S>, damage: &mut DamageReport) -> io::Result<Option<S>> {
         let journal_contents = self.read_journal(damage)?;
         let journal = journal_contents.as_deref().unwrap_or_default();
+        // The next snapshot must not look older than a count that a power cut brings back.
+        let latest_sequence = journal::latest_sequence(&*self.files, journal);
+        self.lock_write_position().snapshot_sequence = latest_sequence;
         let Some(NewestStateSlot {
             index: slot_index, snapshot_sequence: sequence, saved_state: saved, ..
         }) = slot_scan.newest
@@ -499,7 +503,7 @@ impl<S: StateFormat> Disk<S> {
         }
         *self.lock_write_position() = NextWritePosition {
             next_state_slot: 1 - slot_index,
-            snapshot_sequence: sequence,
+            snapshot_sequence: sequence.max(latest_sequence),
             ..NextWritePosition::default()
         };
         if journal_contents.is_none() {

@@ -111,10 +111,16 @@ impl SavedServiceFiles {
         [&self.0, &self.journal_path()].iter().any(|path| matches!(path.try_exists(), Ok(false)))
     }
 
-    /// Records that a snapshot has been written, in an empty file that outlasts the removal of `services*`.
+    /// Records that a snapshot and its journal have been written, in a file that outlasts the removal of `services*`.
     pub(super) fn mark_as_used(&self) {
-        // A failure only makes such a loss harder to detect.
-        let _ = create_file(&self.used_mark_path());
+        // A failure only makes such a loss harder to detect. The length needs no disk space.
+        let _ = create_file(&self.used_mark_path()).and_then(|file| file.set_len(1));
+    }
+
+    /// Returns whether no crash can have left the journal empty, or with a later timestamp than its snapshot. Earlier
+    /// releases do not ensure that, and their mark is empty.
+    fn is_journal_guaranteed(&self) -> bool {
+        fs::metadata(self.used_mark_path()).is_ok_and(|mark| mark.len() > 0)
     }
 
     fn has_been_used(&self) -> bool {
@@ -147,6 +153,9 @@ impl SavedServiceFiles {
                 let count_line =
                     read_with_retries(&self.journal_len_path()).ok().flatten().unwrap_or_default();
                 recovery.check_journal_len(bytes.len(), &count_line);
+                if self.is_journal_guaranteed() {
+                    recovery.check_journal_timestamp(journal_timestamp(&bytes));
+                }
             }
             Err(error) => recovery.record_damage(format!("cannot read the file `services.journal`: {error}")),
         }
@@ -180,7 +189,11 @@ impl SavedServiceFiles {
         &self,
         instances: impl ExactSizeIterator<Item = &'a LocalInstance>,
     ) -> io::Result<WrittenSnapshot> {
-        let written_at_micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let now_micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        // Even if the clock has gone back, a snapshot must not look older than the journal that it replaces.
+        let journal = fs::read(self.journal_path()).unwrap_or_default();
+        let written_at_micros =
+            now_micros.max(journal_timestamp(&journal).unwrap_or_default().saturating_add(1));
         let header = format!(
             r#"{{"format":{FORMAT_VERSION},"written":{written_at_micros},"count":{},"services":["#,
             instances.len()
@@ -224,6 +237,11 @@ pub(super) fn encode_journal_line(
 pub(super) fn encode_journal_len_line(snapshot_written_at_micros: u128, len: u64) -> Vec<u8> {
     ChecksummedLineFormat::for_journal(snapshot_written_at_micros)
         .add_checksum(format!(r#"{{"journal":{{"bytes":{len}}}}}"#).as_bytes())
+}
+
+/// Returns the timestamp of the snapshot that `journal` continues.
+fn journal_timestamp(journal: &[u8]) -> Option<u128> {
+    serde_json::from_slice(journal.split(|byte| *byte == b'\n').next()?).ok()
 }
 
 /// Reads a file, trying up to [`MAX_READ_ATTEMPTS`] times. Returns `None` if the file does not exist.

@@ -9,7 +9,7 @@ use std::io::{self, Seek as _, Write as _};
 
 use tidings::services::Label;
 
-use crate::durable_fs::{create_file, sync_data, sync_parent_directory};
+use crate::durable_fs::{create_file, replace_atomically, sync_data};
 use crate::services::disk_format::{SavedServiceFiles, encode_journal_len_line, encode_journal_line};
 use crate::services::local_instance::LocalInstance;
 
@@ -98,10 +98,9 @@ impl InstanceStore {
         }
         let snapshot = self.files.write_snapshot(self.instances.values())?;
         let path = self.files.journal_path();
-        let mut file = create_file(&path)?;
-        file.write_all(format!("{}\n", snapshot.written_at_micros).as_bytes())?;
-        sync_data(&file)?;
-        sync_parent_directory(&path)?;
+        // A crash must not leave an empty journal, which counts as damage.
+        replace_atomically(&path, format!("{}\n", snapshot.written_at_micros).as_bytes())?;
+        let file = File::options().append(true).open(&path)?;
         self.files.mark_as_used();
         let count_file = create_file(&self.files.journal_len_path()).ok();
         Ok(InstanceJournal {

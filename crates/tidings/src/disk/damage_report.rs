@@ -33,8 +33,8 @@ pub(crate) enum RecoverableDamage {
     )]
     DamagedJournalEnd,
     #[error(
-        "the journal (the log of recent writes) was damaged or truncated, so the last acknowledged writes \
-         from before this start are lost: check the disk, then repeat those writes"
+        "the journal (the log of recent writes) was damaged or truncated, or is newer than the saved state, so the \
+         last acknowledged writes from before this start are lost: check the disk, then repeat those writes"
     )]
     LostJournalRecords,
     #[error(

@@ -9,11 +9,15 @@
 //! journal. The file `journal.count` therefore stores the number of records. It is updated after a record is
 //! durable and before the write is acknowledged, but is not synced. The count is thus exact after `kill -9`,
 //! and never too high after a power cut. Earlier releases neither read nor write it.
+//!
+//! A power cut can leave a blank journal without a valid count, but cannot shorten a preallocated journal. The
+//! length of the lock file records the preallocation, so truncating both files does not go unnoticed.
 
 use std::{io, iter};
 
 use super::file_formats;
 use super::file_system::FileSystem;
+use super::lock::was_journal_preallocated;
 use super::state_format::StateFormat;
 
 pub(crate) const JOURNAL_FILE: &str = "journal";
@@ -75,6 +79,11 @@ impl Journal {
         (self.end_offset - self.next_record_offset).saturating_sub(file_formats::RECORD_OVERHEAD_BYTES)
     }
 
+    /// Returns whether the file has at least its minimum size.
+    pub(super) fn is_preallocated(&self) -> bool {
+        self.end_offset >= MIN_JOURNAL_BYTES
+    }
+
     /// Returns whether the journal has no records.
     pub(super) fn is_empty(&self) -> bool {
         self.record_count == 0
@@ -109,14 +118,20 @@ impl Journal {
     }
 }
 
-/// Reads the saved count of journal records that follow the state snapshot numbered `sequence`. The count is
-/// a lower bound, because it can lag behind the journal. Returns `None` if no valid count exists for that
-/// snapshot.
-fn load_record_count(files: &dyn FileSystem, sequence: u64) -> Option<u32> {
+/// Reads the sequence number of a state snapshot, and the saved count of the journal records that follow it. Both
+/// are lower bounds, because the file can lag behind the journal. Returns `None` if the file is not valid.
+fn load_record_count(files: &dyn FileSystem) -> Option<(u64, u32)> {
     let bytes = files.read(RECORD_COUNT_FILE).ok()??;
-    let (counted_sequence, record_count) =
-        file_formats::decode_record_count(file_formats::decode_checksummed_file(&bytes)?)?;
-    (counted_sequence == sequence).then_some(record_count)
+    file_formats::decode_record_count(file_formats::decode_checksummed_file(&bytes)?)
+}
+
+/// Returns the highest sequence number that the count or the journal, whose contents are `bytes`, refers to. Both are
+/// written after their snapshot is durable, so an older snapshot has lost writes.
+pub(super) fn latest_sequence(files: &dyn FileSystem, bytes: &[u8]) -> u64 {
+    let recorded = file_formats::decode_record_header(bytes)
+        .map(|(sequence, ..)| sequence)
+        .filter(|sequence| file_formats::decode_journal_record(bytes, *sequence, 0).is_some());
+    recorded.max(load_record_count(files).map(|(sequence, _)| sequence)).unwrap_or_default()
 }
 
 /// Zeroes the journal file, whose contents are `bytes`, unless its records belong to the state snapshot with
@@ -156,14 +171,18 @@ pub(super) fn replay<S: StateFormat>(
         index += 1;
         Some(change)
     }));
-    let saved_count = load_record_count(files, sequence);
+    let count = load_record_count(files);
+    let saved_count =
+        count.filter(|(counted_sequence, _)| *counted_sequence == sequence).map(|(_, count)| count);
+    let is_truncated_with_count =
+        count.is_none() && bytes.len() < MIN_JOURNAL_BYTES && was_journal_preallocated(files);
     // Records are written in order, so a record after the damaged one proves that the damaged one was once
     // intact.
     let is_later_record = |block: &[u8]| {
         file_formats::decode_record_header(block)
             .is_some_and(|header| header.0 == sequence && header.1 > index)
     };
-    // Without a count, the only sign of truncation is a file that is below its preallocated size and ends
+    // Without a count or a mark, the only sign of truncation is a file that is below its preallocated size and ends
     // with its last record.
     let looks_truncated = saved_count.is_none()
         && index > 0
@@ -171,6 +190,8 @@ pub(super) fn replay<S: StateFormat>(
         && remaining.len() < BLOCK_BYTES;
     let integrity = if saved_count.is_some_and(|saved_count| saved_count > index)
         || remaining.chunks(BLOCK_BYTES).any(is_later_record)
+        || is_truncated_with_count
+        || latest_sequence(files, bytes) > sequence
     {
         JournalIntegrity::RecordsLost
     } else if looks_truncated || starts_with_damaged_single_block_record(remaining, sequence, index) {

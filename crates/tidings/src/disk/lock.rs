@@ -6,8 +6,11 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 
 use super::LOCK_FILE;
-use super::file_system::OsDirectory;
+use super::file_system::{FileSystem, OsDirectory};
 use crate::runtime::resource_reservations::{ExclusiveResource, ResourceReservation};
+
+/// The length of the lock file once the journal has been preallocated.
+const PREALLOCATED_MARK_LEN: u64 = 2;
 
 /// An exclusive lock on a directory, held until it is dropped.
 #[derive(Debug)]
@@ -57,15 +60,20 @@ impl DirectoryLock {
         Ok(())
     }
 
-    /// Makes the lock file one byte long, which shows later starts that the directory has been used.
-    pub(super) fn mark_directory_used(&self) {
+    /// Lengthens the lock file, which shows later starts that the directory has been used.
+    pub(super) fn mark_directory_used(&self, is_journal_preallocated: bool) {
         // This needs no disk space, and a failure only makes a loss of the other files harder to detect.
-        let _ = self.file().set_len(1);
+        let _ = self.file().set_len(if is_journal_preallocated { PREALLOCATED_MARK_LEN } else { 1 });
     }
 
     fn file(&self) -> MutexGuard<'_, File> {
         self.file.lock().expect("locking does not panic")
     }
+}
+
+/// Returns whether the last full save left a journal of at least its minimum size. Earlier releases do not tell.
+pub(super) fn was_journal_preallocated(files: &dyn FileSystem) -> bool {
+    files.len(LOCK_FILE).is_ok_and(|len| len as u64 == PREALLOCATED_MARK_LEN)
 }
 
 fn open_and_lock(dir: &OsDirectory) -> Result<File, TryLockError> {

@@ -382,6 +382,61 @@ fn detects_journal_damage_when_the_count_file_is_missing() {
 }
 
 #[test]
+fn reports_a_journal_that_is_truncated_or_deleted_with_its_count() {
+    let edits: [fn(PathBuf); 2] =
+        [|path| fs::write(path, "").unwrap(), |path| fs::remove_file(path).unwrap()];
+    for edit in edits {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || <Disk>::open(dir.path(), &node_name(), None).unwrap();
+        let disk = open().0;
+        disk.save(&sample_state(5, 1, 9)).unwrap();
+        disk.save_changes(&sample_changes("key", 2, 9)).unwrap();
+        drop(disk);
+        edit(dir.path().join(JOURNAL_FILE));
+        edit(dir.path().join(RECORD_COUNT_FILE));
+        assert!(<Disk>::inspect_completed_writes(dir.path(), node_name()).is_err());
+        let (disk, recovered) = open();
+        assert_eq!(recovered.damage.recoverable_damage, [RecoverableDamage::LostJournalRecords]);
+        disk.save(&sample_state(6, 1, 9)).unwrap();
+        drop(disk);
+        // A power cut can lose the count, which leaves only a blank journal.
+        edit(dir.path().join(RECORD_COUNT_FILE));
+        assert_eq!(open().1.damage.recoverable_damage, []);
+    }
+}
+
+/// A disk that was full at the first start leaves the journal and its count empty.
+#[test]
+fn reports_no_damage_for_a_journal_that_was_never_preallocated() {
+    let mut image = image_with_journal_records();
+    image.extend([JOURNAL_FILE, RECORD_COUNT_FILE].map(|file| (file.to_owned(), Vec::new())));
+    image.insert(LOCK_FILE.to_owned(), vec![0]);
+    assert_eq!(recover_version_and_damage(&image), (1, vec![]));
+}
+
+#[test]
+fn reports_snapshots_that_are_older_than_the_journal_or_its_count() {
+    let old_image = image_with_journal_records();
+    let fake_disk = FakeDisk::from_image(&old_image);
+    let disk = open_fake_disk(&fake_disk).0;
+    for version in 5..8 {
+        disk.save(&sample_state(5, version, 9)).unwrap();
+    }
+    disk.save_changes(&sample_changes("key", 8, 9)).unwrap();
+    for newer_file in [JOURNAL_FILE, RECORD_COUNT_FILE] {
+        let mut image = old_image.clone();
+        image.insert(newer_file.to_owned(), fake_disk.read(newer_file).unwrap().unwrap());
+        let restored_disk = FakeDisk::from_image(&image);
+        let (disk, recovered) = open_fake_disk(&restored_disk);
+        assert_eq!(recovered.damage.recoverable_damage, [RecoverableDamage::LostJournalRecords]);
+        disk.save(&sample_state(6, 9, 9)).unwrap();
+        // A power cut undoes the unsynced write of the count.
+        restored_disk.write(RECORD_COUNT_FILE, 0, &image[RECORD_COUNT_FILE]).unwrap();
+        assert_eq!(open_fake_disk(&restored_disk).1.damage.recoverable_damage, [], "{newer_file}");
+    }
+}
+
+#[test]
 fn reports_no_damage_for_a_directory_without_a_journal() {
     let mut image = image_with_journal_records();
     image.retain(|file, _| STATE_SLOT_FILES.contains(&file.as_str()));

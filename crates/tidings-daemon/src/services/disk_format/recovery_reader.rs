@@ -137,6 +137,19 @@ impl RecoveryReader {
         }
     }
 
+    /// Reports damage if the journal has lost its first line, or continues a later snapshot. Unlike its length, that
+    /// shows without a valid `services.count`.
+    pub(super) fn check_journal_timestamp(&mut self, timestamp: Option<u128>) {
+        if self.loaded_instances.is_legacy_format || !self.loaded_instances.damage_reports.is_empty() {
+            return;
+        }
+        if timestamp.is_none() {
+            self.record_damage("the file `services.journal` is missing or has no valid header".to_owned());
+        } else if timestamp > self.snapshot_written_at_micros {
+            self.record_damage("the file `services` is older than `services.journal`".to_owned());
+        }
+    }
+
     pub(super) fn finish(mut self) -> LoadedInstances {
         for ((service, id), row) in self.rows {
             match row.into_instance() {

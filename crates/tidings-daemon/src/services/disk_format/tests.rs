@@ -151,6 +151,39 @@ fn reports_a_truncated_journal_as_damaged() {
 }
 
 #[test]
+fn reports_a_journal_that_is_emptied_or_deleted_with_its_count() {
+    let edits: [fn(PathBuf) -> io::Result<()>; 2] = [|path| fs::write(path, ""), fs::remove_file];
+    for edit in edits {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (files, _) = save_four_instances(dir.path());
+        edit(files.journal_path()).and_then(|()| edit(files.journal_len_path())).expect("they are there");
+        assert_eq!(files.load().disk_health(), DiskHealth::Damaged);
+        // Earlier releases have an empty mark, and a crash can leave their journal empty.
+        fs::write(files.used_mark_path(), "").expect("the directory takes a file");
+        assert_eq!(files.load().disk_health(), DiskHealth::Well);
+    }
+}
+
+#[test]
+fn reports_a_snapshot_that_is_older_than_its_journal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, _) = save_four_instances(dir.path());
+    let old_snapshot = fs::read(&files.0).expect("it was written");
+    save_four_instances(dir.path());
+    fs::write(&files.0, old_snapshot).expect("the directory takes a file");
+    assert_eq!(files.load().disk_health(), DiskHealth::Damaged);
+}
+
+#[test]
+fn crash_after_a_snapshot_is_no_damage_even_if_the_clock_has_gone_back() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (files, instances) = save_four_instances(dir.path());
+    fs::write(files.journal_path(), "9000000000000000\n").expect("the directory takes a file");
+    files.write_snapshot(instances.iter()).expect("the directory takes a file");
+    assert_eq!((files.load().disk_health(), files.load().instances), (DiskHealth::Well, instances.to_vec()));
+}
+
+#[test]
 fn ignores_a_damaged_journal_length_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let (files, instances) = save_four_instances(dir.path());

@@ -136,3 +136,32 @@ fn each_store_reports_files_that_were_deleted_while_the_agent_was_stopped() {
         assert!(!start(&dir).get_json("/v1/status").to_string().contains(warning), "{prefixes:?}");
     }
 }
+
+#[test]
+fn each_store_reports_a_journal_that_was_truncated_with_its_count() {
+    for (is_shared, files, warning) in [
+        (false, ["journal", "journal.count"], "was damaged or truncated"),
+        (
+            false,
+            ["services.journal", "services.count"],
+            "`services.journal` is missing or has no valid header",
+        ),
+        (true, ["journal", "journal.count"], "were damaged"),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let agent = start(&dir);
+        write(&agent, "first");
+        write(&agent, "second");
+        drop(agent);
+        let store = if is_shared {
+            entries(dir.path(), &["shared-"]).remove(0).join("store")
+        } else {
+            dir.path().to_owned()
+        };
+        for file in files {
+            fs::write(store.join(file), "").unwrap();
+        }
+        let check = start(&dir).run_cli(&["status", "--check"]);
+        assert!(check.exit_code == Some(1) && check.stdout.contains(warning), "{files:?}: {}", check.stdout);
+    }
+}

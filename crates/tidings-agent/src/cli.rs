@@ -44,7 +44,8 @@ pub(crate) mod lookalike_tip;
     name = "tidings",
     version,
     max_term_width = 100,
-    after_help = "Exit codes: 0 success, 1 failed or refused, 2 usage error, 3 agent unreachable, 4 timed out.\n\
+    after_help = "Exit codes: 0 success, 1 no (such as a missing key), 2 usage error, 3 agent unreachable,\n\
+                  4 timed out, 5 token refused, 6 the agent cannot know or is out of order.\n\
                   New to Tidings? Run `tidings demo`."
 )]
 pub(crate) struct Cli {

@@ -612,6 +612,9 @@ pub struct ProblemBody {
     pub detail: String,
     /// A suggestion for how to solve the problem.
     pub fix: String,
+    /// Whether the response's header `tidings-warning` says that the agent's view is stale or incomplete.
+    #[serde(skip)]
+    pub is_uncertain: bool,
 }
 
 impl MemberStateBody {

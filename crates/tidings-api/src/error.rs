@@ -27,7 +27,7 @@ pub enum CliError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitKind {
-    /// The operation failed, or the agent rejected it.
+    /// The answer is no, as for a missing key or an exceeded limit, or the operation was refused.
     Failed = 1,
     /// The command line is invalid.
     Usage = 2,
@@ -35,12 +35,25 @@ pub enum ExitKind {
     AgentUnreachable = 3,
     /// The command timed out while waiting for a condition or a response.
     TimedOut = 4,
+    /// The agent refused the token, or the token file is unusable.
+    TokenRefused = 5,
+    /// The agent cannot know the answer, or cannot carry out any such request at present.
+    Unavailable = 6,
 }
 
 impl CliError {
     /// Creates an error with the given exit code, message and suggested fix.
     pub fn new(exit_kind: ExitKind, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self::Message { exit_kind, message: message.into(), fix: fix.into() }
+    }
+
+    /// Replaces the exit code.
+    #[must_use]
+    pub fn with_exit_kind(mut self, kind: ExitKind) -> Self {
+        if let Self::Message { exit_kind, .. } = &mut self {
+            *exit_kind = kind;
+        }
+        self
     }
 
     /// Reports the failure on stderr, and returns the exit code.

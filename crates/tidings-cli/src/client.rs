@@ -129,7 +129,9 @@ impl AgentClient {
             return Ok(Self { endpoint, http_agent, timeout, current_key: None });
         }
         if endpoint.is_https() {
-            config = config.tls_config(tls::build_tls_config(client_args.api_ca.as_deref())?);
+            let tls_config = tls::build_tls_config(client_args.api_ca.as_deref());
+            config = config
+                .tls_config(tls_config.map_err(|error| error.with_exit_kind(ExitKind::AgentUnreachable))?);
         }
         if let Some(file) = &client_args.api_token_file {
             if endpoint.is_remote_plaintext() {
@@ -303,8 +305,13 @@ impl AgentClient {
             Ok(body) => body,
             Err(error) => return error,
         };
+        let is_uncertain = response.headers().get_all("tidings-warning").iter().any(|warning| {
+            ["possibly stale", "incomplete"]
+                .iter()
+                .any(|start| warning.as_bytes().starts_with(start.as_bytes()))
+        });
         match serde_json::from_str(&body) {
-            Ok(problem) => RequestError::ErrorResponse(problem),
+            Ok(problem) => RequestError::ErrorResponse(ProblemBody { is_uncertain, ..problem }),
             Err(_) => RequestError::NotAnAgent {
                 endpoint: self.endpoint.clone(),
                 status: response.status().as_u16(),
@@ -347,6 +354,23 @@ fn retry_after(response: &Response<Body>) -> Option<Duration> {
     Some(Duration::from_secs(seconds))
 }
 
+impl RequestError {
+    /// Returns whether the same request may succeed later, unlike one with a rejected token.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable { .. }
+            | Self::ClosedWithoutResponse { .. }
+            | Self::DnsTimeout { .. }
+            | Self::ResponseTimeout { .. } => true,
+            // A proxy in front of a restarting agent responds in its own format.
+            Self::ErrorResponse(ProblemBody { status, .. }) | Self::NotAnAgent { status, .. } => {
+                matches!(status, 408 | 429 | 500..)
+            }
+            Self::Tls { .. } | Self::TooLong => false,
+        }
+    }
+}
+
 impl From<RequestError> for CliError {
     fn from(error: RequestError) -> Self {
         match error {
@@ -378,30 +402,47 @@ impl From<RequestError> for CliError {
                 }),
             ),
             RequestError::ErrorResponse(problem) => {
-                let exit_kind = if problem.kind.ends_with(":starting") {
-                    ExitKind::AgentUnreachable
-                } else if problem.status == GATEWAY_TIMEOUT {
-                    ExitKind::TimedOut
-                } else {
-                    ExitKind::Failed
-                };
                 let fix = suggested_fix_for_cli(&problem).to_owned();
-                Self::new(exit_kind, problem.detail, fix)
+                Self::new(exit_kind_of_problem(&problem), problem.detail, fix)
             }
             RequestError::NotAnAgent { endpoint, status } => Self::new(
-                ExitKind::Failed,
+                exit_kind_of_status(status).unwrap_or(ExitKind::AgentUnreachable),
                 format!(
                     "{endpoint} does not look like a Tidings agent: it returned HTTP status {status} in an unknown format"
                 ),
                 "give the agent's API address with --api or TIDINGS_API",
             ),
-            RequestError::Tls { message, fix } => Self::new(ExitKind::Failed, message, fix),
+            RequestError::Tls { message, fix } => Self::new(ExitKind::AgentUnreachable, message, fix),
             RequestError::TooLong => Self::new(
                 ExitKind::Failed,
                 "an argument is too long: the request exceeds the limit of 64 KiB for a URL",
                 "shorten the argument; the limit is 256 bytes for a key, and 128 bytes for a topic or a tag",
             ),
         }
+    }
+}
+
+fn exit_kind_of_problem(problem: &ProblemBody) -> ExitKind {
+    match problem.kind.rsplit(':').next().unwrap_or_default() {
+        "no-such-key" | "no-such-node" | "no-such-service" | "none-live" if problem.is_uncertain => {
+            ExitKind::Unavailable
+        }
+        // These are definite answers, although they share their status with failures.
+        "none-live" | "no-room" | "refused" => ExitKind::Failed,
+        "https-required" | "foreign-host" => ExitKind::AgentUnreachable,
+        // The agent is of an earlier release.
+        "no-such-route" | "no-such-method" => ExitKind::Unavailable,
+        _ => exit_kind_of_status(problem.status).unwrap_or(ExitKind::Failed),
+    }
+}
+
+/// Returns the exit code for an HTTP status that says nothing about the request's subject.
+fn exit_kind_of_status(status: u16) -> Option<ExitKind> {
+    match status {
+        401 | 403 => Some(ExitKind::TokenRefused),
+        408 | 504 => Some(ExitKind::TimedOut),
+        500.. => Some(ExitKind::Unavailable),
+        _ => None,
     }
 }
 
@@ -483,10 +524,6 @@ const PERCENT_ENCODE_SET: &AsciiSet =
 
 /// The advice printed when the client is about to send its API token to another machine over plain HTTP.
 const USE_HTTPS_HINT: &str = "start the agent with --api-cert and --api-key, and connect with https://";
-
-/// The HTTP status with which the agent reports that another node, such as a key's owner, did not reply in
-/// time.
-const GATEWAY_TIMEOUT: u16 = 504;
 
 /// The HTTP status for a request with an invalid parameter or body.
 const BAD_REQUEST: u16 = 400;
@@ -617,6 +654,7 @@ mod tests {
                 status,
                 detail: String::new(),
                 fix: fix.to_owned(),
+                is_uncertain: false,
             }))
         };
         assert!(printed_fix(BAD_REQUEST, "use ?wait=1h or less").contains("--help"));

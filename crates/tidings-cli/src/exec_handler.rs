@@ -237,7 +237,6 @@ fn fetch_status_if_ready(client: &AgentClient) -> Result<StatusBody, FetchError>
 
 /// Describes `error`, or returns `None` if retrying cannot help, as with a rejected token.
 fn describe_transient_error(error: &RequestError) -> Option<String> {
-    let is_transient = |status: u16| matches!(status, 408 | 429 | 500..);
     match error {
         RequestError::Unreachable { endpoint, .. }
         | RequestError::ClosedWithoutResponse { endpoint }
@@ -247,12 +246,11 @@ fn describe_transient_error(error: &RequestError) -> Option<String> {
         }
         RequestError::ErrorResponse(problem) => {
             // A name is ambiguous only for as long as the other service is registered.
-            let may_pass = is_transient(problem.status) || problem.kind.ends_with(":ambiguous-service");
+            let may_pass = error.is_transient() || problem.kind.ends_with(":ambiguous-service");
             may_pass.then(|| problem.detail.clone())
         }
-        // A proxy in front of a restarting agent responds in its own format.
         RequestError::NotAnAgent { endpoint, status } => {
-            is_transient(*status).then(|| format!("{endpoint} returned HTTP status {status}"))
+            error.is_transient().then(|| format!("{endpoint} returned HTTP status {status}"))
         }
         RequestError::Tls { .. } | RequestError::TooLong => None,
     }

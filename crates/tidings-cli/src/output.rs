@@ -99,7 +99,7 @@ pub fn print_list<T: DeserializeOwned>(
 pub fn parse_response<'a, T: serde::Deserialize<'a>>(body: &'a str) -> Result<T, CliError> {
     serde_json::from_str(body).map_err(|error| {
         CliError::new(
-            ExitKind::Failed,
+            ExitKind::Unavailable,
             format!("cannot parse the agent's response: {error}"),
             "check that --api points to a Tidings agent of the same version as this command",
         )

@@ -8,6 +8,7 @@ mod diagnostics;
 mod doctor;
 mod errors;
 mod exec_handlers;
+mod exit_codes;
 mod habits;
 mod ignored_input;
 mod input_limits;

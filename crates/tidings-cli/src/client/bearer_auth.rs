@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use tidings_api::bearer_tokens;
-use tidings_api::error::CliError;
+use tidings_api::error::{CliError, ExitKind};
 use ureq::http::header::AUTHORIZATION;
 use ureq::http::{HeaderValue, Request, Response};
 use ureq::middleware::{Middleware, MiddlewareNext};
@@ -45,7 +45,8 @@ impl Middleware for BearerAuth {
 }
 
 fn read_header_value(file: &Path) -> Result<HeaderValue, CliError> {
-    let tokens = bearer_tokens::read_token_file(file)?;
+    let tokens =
+        bearer_tokens::read_token_file(file).map_err(|error| error.with_exit_kind(ExitKind::TokenRefused))?;
     let token = tokens.first().expect("a file that was read has a token");
     let mut header_value =
         HeaderValue::try_from(format!("Bearer {}", token.secret())).expect("a token is visible ASCII");

@@ -87,7 +87,7 @@ fn print_counter(format: OutputFormat, body: &str) -> Result<(), CliError> {
 fn explain_error(error: RequestError) -> CliError {
     if matches!(&error, RequestError::ErrorResponse(problem) if problem.kind.ends_with(":no-such-route")) {
         let fix = "upgrade the agent, or use another";
-        return CliError::new(ExitKind::Failed, "the agent's release has no counters", fix);
+        return CliError::new(ExitKind::Unavailable, "the agent's release has no counters", fix);
     }
     error.into()
 }

@@ -147,7 +147,7 @@ pub(crate) fn print_value(value: &ValueBody) -> Result<(), CliError> {
     }
     let invalid_base64_error = |error| {
         let message = format!("cannot decode the value that the agent sent as base64: {error}");
-        CliError::new(ExitKind::Failed, message, "use an agent of the same version as this command")
+        CliError::new(ExitKind::Unavailable, message, "use an agent of the same version as this command")
     };
     output::print_bytes(&value.to_bytes().map_err(invalid_base64_error)?)
 }

@@ -216,12 +216,13 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
     let (body, list) = args.fetch(TRANSFER_TIMEOUT)?;
     if let Some(reason) = list.unusable_map {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
-        return Err(CliError::new(ExitKind::Failed, format!("the export may lack keys: {reason}"), fix));
+        return Err(CliError::new(ExitKind::Unavailable, format!("the export may lack keys: {reason}"), fix));
     }
+    let exit_kind = if list.warning.is_some() { ExitKind::Unavailable } else { ExitKind::Failed };
     if list.never_written {
         let fix =
             "keep your last export, and start a node that has the keys; a new cluster needs no export yet";
-        return Err(CliError::new(ExitKind::Failed, "there is nothing to export", fix));
+        return Err(CliError::new(exit_kind, "there is nothing to export", fix));
     }
     if list.keys.is_empty() {
         let prefix = args.prefix.as_deref().unwrap_or_default();
@@ -229,7 +230,7 @@ fn export(args: &PrefixArgs) -> Result<(), CliError> {
         let fix = "keep your last export, and run `tidings shared list` to see the keys; to write a file, run \
                    `tidings shared export >FILE.new && mv FILE.new FILE`";
         return Err(CliError::new(
-            ExitKind::Failed,
+            exit_kind,
             format!("there is nothing to export: no shared key {reason}"),
             fix,
         ));

@@ -97,6 +97,25 @@ struct ConditionResult {
     found: String,
 }
 
+/// The reason why the conditions could not be evaluated.
+enum PollError {
+    /// The agent may be starting or restarting.
+    Transient(CliError),
+    Permanent(CliError),
+}
+
+impl From<RequestError> for PollError {
+    fn from(error: RequestError) -> Self {
+        if error.is_transient() { Self::Transient(error.into()) } else { Self::Permanent(error.into()) }
+    }
+}
+
+impl From<CliError> for PollError {
+    fn from(error: CliError) -> Self {
+        Self::Permanent(error)
+    }
+}
+
 impl FromStr for ServiceCondition {
     type Err = String;
 
@@ -164,15 +183,14 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
                     should_report_progress = false;
                 }
             }
-            // Keep polling, because the agent may still be starting.
-            Err(CliError::Message { exit_kind: ExitKind::AgentUnreachable, .. }) if !is_timed_out => {}
-            Err(error) => return Err(error),
+            Err(PollError::Transient(_)) if !is_timed_out => {}
+            Err(PollError::Transient(error) | PollError::Permanent(error)) => return Err(error),
         }
         thread::sleep(POLL_INTERVAL.min(args.timeout.saturating_sub(started_at.elapsed())));
     }
 }
 
-fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, CliError> {
+fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, PollError> {
     let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
     let shared = status.shared;
     let asked = "shared keys known".to_owned();
@@ -219,7 +237,7 @@ fn describe_live_count(live: usize, suspected: usize) -> String {
 }
 
 /// Fetches the current state from the agent, and evaluates the conditions on nodes and services once.
-fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<ConditionResult>, CliError> {
+fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<ConditionResult>, PollError> {
     let mut conditions = Vec::new();
     if args.members.is_some() || args.at_least.is_some() || args.converged {
         let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
@@ -282,7 +300,7 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
 }
 
 /// Requests `/readyz`. Returns the agent's error response if the agent is not ready, and `None` if it is.
-fn fetch_readiness_problem(client: &AgentClient) -> Result<Option<ProblemBody>, CliError> {
+fn fetch_readiness_problem(client: &AgentClient) -> Result<Option<ProblemBody>, PollError> {
     match client.get("/readyz") {
         Ok(_) => Ok(None),
         Err(RequestError::ErrorResponse(problem)) if problem.status == 503 => Ok(Some(problem)),
@@ -301,7 +319,7 @@ fn evaluate_readiness(problem: Option<ProblemBody>) -> ConditionResult {
 fn evaluate_key_condition(
     condition: &KeyCondition,
     client: &AgentClient,
-) -> Result<ConditionResult, CliError> {
+) -> Result<ConditionResult, PollError> {
     let mut is_owner_unknown = false;
     let value = match client.request_resolving_short_name(&condition.owner, |owner| {
         client.get(&key_url_path(owner, &condition.key))

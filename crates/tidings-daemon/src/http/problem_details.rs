@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use clap::ValueEnum;
 use rustix::io::Errno;
 use tidings::membership::RemoveError;
@@ -21,6 +21,8 @@ use tidings_api::text_format::format_duration;
 
 use crate::services::catalog::NotReadyError;
 
+pub(crate) const WARNING_HEADER: &str = "tidings-warning";
+
 /// An error response of the HTTP API: the kind of error, what went wrong, and how to fix it.
 #[derive(Debug)]
 pub struct Problem {
@@ -29,6 +31,8 @@ pub struct Problem {
     suggested_fix: String,
     /// The delay for the `Retry-After` header, or `None` if it is not known when a retry could succeed.
     retry_after: Option<Duration>,
+    /// Why what was not found may exist nevertheless.
+    warning: Option<&'static str>,
 }
 
 /// The category of a [`Problem`]. It determines the HTTP status and the JSON field `type`, which clients
@@ -37,6 +41,8 @@ pub struct Problem {
 pub enum ProblemKind {
     /// A parameter, a header or the body is invalid.
     BadRequest,
+    /// The request used plain HTTP, but the agent serves HTTPS.
+    HttpsRequired,
     /// The `Host` header has a name that is not listed in the setting `api_host`.
     HostNotAllowed,
     /// A web page on another site tried to change something.
@@ -87,8 +93,10 @@ pub enum ProblemKind {
     TooLarge,
     /// The request body did not arrive in time.
     RequestTimeout,
-    /// The node has reached `max_keys` or `max_bytes`, or cannot save the write to its disk.
+    /// The node has reached `max_keys` or `max_bytes`, or the shared keys are at their limit.
     InsufficientStorage,
+    /// The node, or the key's owner, cannot save the write, because its disk is full or failing.
+    DiskFailing,
     /// There are too many writes, messages, queries or change requests. Retry after the time in the
     /// `Retry-After` header.
     RateLimited,
@@ -134,6 +142,7 @@ impl ProblemKind {
     pub(super) fn status_name_and_title(self) -> (StatusCode, &'static str, &'static str) {
         match self {
             Self::BadRequest => (StatusCode::BAD_REQUEST, "bad-request", "Bad request"),
+            Self::HttpsRequired => (StatusCode::BAD_REQUEST, "https-required", "HTTPS required"),
             Self::HostNotAllowed => {
                 (StatusCode::MISDIRECTED_REQUEST, "foreign-host", "Host name not allowed")
             }
@@ -168,6 +177,9 @@ impl ProblemKind {
             Self::InsufficientStorage => {
                 (StatusCode::INSUFFICIENT_STORAGE, "no-room", "Insufficient storage")
             }
+            Self::DiskFailing => {
+                (StatusCode::INSUFFICIENT_STORAGE, "disk-failing", "Disk is full or failing")
+            }
             Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "too-fast", "Too many writes"),
             Self::OverLimit => (StatusCode::TOO_MANY_REQUESTS, "over-limit", "Counter is over its limit"),
             Self::NodeLeaving => (StatusCode::SERVICE_UNAVAILABLE, "leaving", "Node is leaving"),
@@ -200,6 +212,7 @@ impl ProblemKind {
             status: status.as_u16(),
             detail,
             fix,
+            is_uncertain: false,
         }
     }
 }
@@ -221,7 +234,11 @@ impl Problem {
     /// Creates an error response. `detail` says what went wrong, and `fix` tells the user what to do about
     /// it.
     pub fn new(kind: ProblemKind, detail: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None }
+        Self { kind, detail: detail.into(), suggested_fix: fix.into(), retry_after: None, warning: None }
+    }
+
+    pub(super) fn with_warning(self, warning: Option<&'static str>) -> Self {
+        Self { warning, ..self }
     }
 
     /// Creates the error response for a request that cannot be served because the node is leaving the
@@ -274,10 +291,11 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let retry_after = self.retry_after;
+        let Self { retry_after, warning, .. } = self;
         let challenge = self.kind.www_authenticate_challenge();
         let (status, body) = self.into_body();
-        let mut response = (status, Json(body)).into_response();
+        let mut response =
+            (status, AppendHeaders(warning.map(|text| (WARNING_HEADER, text))), Json(body)).into_response();
         let content_type = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         if let Some(challenge) = challenge {
@@ -327,8 +345,7 @@ impl From<Error> for Problem {
         } else if let Error::NoInstance(_) = &error {
             ProblemKind::NoLiveInstance
         } else if let Error::Disk(_) | Error::OwnerDiskFailing { .. } = &error {
-            // Clients recognise a disk failure by this kind, so it is used even if the disk is not full.
-            ProblemKind::InsufficientStorage
+            ProblemKind::DiskFailing
         } else {
             // The node has stopped. All other errors prevent a start, so a running node does not return them.
             ProblemKind::NodeStopped
@@ -422,9 +439,8 @@ fn classify_shared_error(cause: &SharedError) -> ProblemKind {
     match cause {
         SharedError::Name => ProblemKind::InvalidKey,
         SharedError::ValueTooLong { .. } => ProblemKind::TooLarge,
-        SharedError::Full { .. } | SharedError::NoNewNames { .. } | SharedError::Disk => {
-            ProblemKind::InsufficientStorage
-        }
+        SharedError::Full { .. } | SharedError::NoNewNames { .. } => ProblemKind::InsufficientStorage,
+        SharedError::Disk => ProblemKind::DiskFailing,
         SharedError::Leaving => ProblemKind::NodeLeaving,
         SharedError::Disabled
         | SharedError::NotJoined

@@ -37,7 +37,7 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
     assert!(why_output.contains("failed probes: ") && why_output.contains(" by ann"), "{why_output}");
     assert_history_is_consistent(&ann, "bob");
     // Only bob could tell the restarted node which other nodes exist.
-    ann.run_cli(&["why", "nobody"]).assert_failed(3, "has not joined its cluster");
+    ann.run_cli(&["why", "nobody"]).assert_failed(6, "has not joined its cluster");
 }
 
 /// Asserts that the history route, the timeline route, `tidings why` and `tidings timeline` report the same

@@ -78,8 +78,8 @@ fn writes_require_a_token() {
         assert_eq!(request_with_token(&agent, &format!("GET {path}"), None).status, 200, "{path}");
     }
 
-    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "this agent requires an API token");
-    agent.run_cli(&["set", "a", "1"]).assert_failed(1, "--api-token-file or TIDINGS_API_TOKEN_FILE");
+    agent.run_cli(&["set", "a", "1"]).assert_failed(5, "this agent requires an API token");
+    agent.run_cli(&["set", "a", "1"]).assert_failed(5, "--api-token-file or TIDINGS_API_TOKEN_FILE");
     agent.run_cli_ok(&["set", "a", "1", "--api-token-file", &token_file]);
     let mut command_with_env = tidings_command();
     command_with_env.env("TIDINGS_API_TOKEN_FILE", &token_file).args([
@@ -94,7 +94,7 @@ fn writes_require_a_token() {
     let wrong_token_file = dir.write_private_file("wrong", WRONG_TOKEN);
     agent
         .run_cli(&["delete", "a", "--api-token-file", &wrong_token_file])
-        .assert_failed(1, "the API token is not valid for this agent");
+        .assert_failed(5, "the API token is not valid for this agent");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn token_can_protect_all_routes_except_health_probes() {
     }
     assert_eq!(request_with_token(&agent, "GET /v1/status", Some(OLD_TOKEN)).status, 200);
     agent.run_cli_ok(&["wait", "--ready"]);
-    agent.run_cli(&["members"]).assert_failed(1, "this agent requires an API token");
+    agent.run_cli(&["members"]).assert_failed(5, "this agent requires an API token");
     agent.run_cli_ok(&["members", "--api-token-file", &token_file]);
 }
 
@@ -164,7 +164,7 @@ fn cli_warns_before_sending_a_token_over_plain_http() {
         |api: &str| run_tidings(&["status", "--api", api, "--api-token-file", &missing_file]);
     for api in ["192.0.2.1:1", "api.example:1"] {
         let output = run_status_against(api);
-        output.assert_failed(1, "missing cannot be read");
+        output.assert_failed(5, "missing cannot be read");
         assert!(
             output
                 .stderr
@@ -236,20 +236,20 @@ fn https_clients_must_trust_the_ca() {
     assert_eq!(run_over_https("localhost", &ca, &["set", "k", "v"]).exit_code, Some(0));
     assert_eq!(run_over_https("https://localhost", &ca, &["get", "@self", "k"]).stdout, "v");
     run_over_https("localhost", &other_ca, &["status"])
-        .assert_failed(1, "a certificate authority that this command does not trust");
-    run_over_https("127.0.0.1", &ca, &["status"]).assert_failed(1, "is not valid for 127.0.0.1: it covers ");
-    agent.run_cli(&["status"]).assert_failed(1, "this agent requires HTTPS, but the request used plain HTTP");
-    agent.run_cli(&["status"]).assert_failed(1, "--api-ca");
+        .assert_failed(3, "a certificate authority that this command does not trust");
+    run_over_https("127.0.0.1", &ca, &["status"]).assert_failed(3, "is not valid for 127.0.0.1: it covers ");
+    agent.run_cli(&["status"]).assert_failed(3, "this agent requires HTTPS, but the request used plain HTTP");
+    agent.run_cli(&["status"]).assert_failed(3, "--api-ca");
 
     other_authority.issue_certificate(&dir, &["127.0.0.1", "localhost"], 4_000);
     agent.signal("HUP");
     wait_for_log(Path::new(&log_path), &["reloaded the configuration: api_cert changed"]);
     assert_eq!(run_over_https("127.0.0.1", &other_ca, &["get", "@self", "k"]).stdout, "v");
     run_over_https("127.0.0.1", &ca, &["status"])
-        .assert_failed(1, "a certificate authority that this command does not trust");
+        .assert_failed(3, "a certificate authority that this command does not trust");
 
     let plain_http_agent = Agent::start("api-2", &[]);
-    plain_http_agent.run_cli(&["status", "--api-ca", &ca]).assert_failed(1, "does not serve HTTPS");
+    plain_http_agent.run_cli(&["status", "--api-ca", &ca]).assert_failed(3, "does not serve HTTPS");
 }
 
 #[test]
@@ -283,9 +283,9 @@ fn expired_certificate_is_a_status_note_not_a_problem() {
         &["--api-cert", &cert, "--api-key", &key, "--api", "127.0.0.1:0", "--api", &socket],
     );
     let output = agent.run_cli(&["status", "--api-ca", &ca]);
-    output.assert_failed(1, "expired at 2020-01-01T00:00:00Z");
+    output.assert_failed(3, "expired at 2020-01-01T00:00:00Z");
     output.assert_failed(
-        1,
+        3,
         "\nfix: renew the certificate in the agent's --api-cert file, and send SIGHUP to the agent to load it\n",
     );
 

@@ -133,7 +133,7 @@ fn an_agent_refuses_until_it_has_joined_and_keeps_counting_when_cut_off() {
     for (method, query) in [("POST", "?ttl=1h"), ("GET", ""), ("DELETE", "")] {
         ann.request(method, &format!("/v1/counters/a{query}"), b"").assert_problem_json(503, "starting");
     }
-    ann.run_cli(&["counter", "clear", "a"]).assert_failed(3, "does not know the counts");
+    ann.run_cli(&["counter", "clear", "a"]).assert_failed(6, "does not know the counts");
 
     let bob = Agent::start("bob", &["--listen", &seed]);
     let cid = Agent::start_with_seed("cid", &bob, &[]);

@@ -223,8 +223,8 @@ fn agent_reports_disk_failure_until_the_disk_recovers() {
         // Writing to a directory fails, which simulates a full disk.
         fs::rename(file, backup).and_then(|()| fs::create_dir(file)).expect("the test owns the directory");
     }
-    agent.run_cli(&["set", "color", "red"]).assert_failed(1, "cannot save the write to the data directory: ");
-    agent.request("PUT", "/v1/kv/@self/color", b"red").assert_problem_json(507, "no-room");
+    agent.run_cli(&["set", "color", "red"]).assert_failed(6, "cannot save the write to the data directory: ");
+    agent.request("PUT", "/v1/kv/@self/color", b"red").assert_problem_json(507, "disk-failing");
     let table = agent.run_cli_ok(&["status"]);
     assert!(
         table.contains("  ! cannot save this node's state to the data directory (")
@@ -252,7 +252,7 @@ fn a_change_request_names_the_owners_failing_disk() {
     // The first request reveals the failure, and the second is refused at once.
     for path in ["/v1/kv/ann/lease?ttl=1h&wait=3s", "/v1/kv/ann/session?ephemeral=true&wait=1h"] {
         let response = requester.request("PUT", path, b"");
-        response.assert_problem_json(507, "no-room");
+        response.assert_problem_json(507, "disk-failing");
         assert!(response.body.contains("its disk is full or failing"), "{}", response.body);
     }
 }

@@ -8,10 +8,9 @@ use std::collections::BTreeSet;
 use tidings_api::bodies::cluster_views::{ClusterViewsBody, NodeViewBody};
 use tidings_api::bodies::health_check::InstanceWithHealthCheck;
 use tidings_api::bodies::{InstanceBody, StatusBody};
-use tidings_api::error::CliError;
 use tidings_api::text_format::{escape_for_terminal, format_truncated_list};
 
-use super::ConditionResult;
+use super::{ConditionResult, PollError};
 use crate::client::{AgentClient, RequestError, percent_encode};
 use crate::output;
 use crate::output::service_health::DRAINED_REASON;
@@ -31,7 +30,7 @@ pub(super) struct OwnInstancesCondition {
 }
 
 impl OwnInstancesCondition {
-    pub(super) fn evaluate(&mut self, client: &AgentClient) -> Result<ConditionResult, CliError> {
+    pub(super) fn evaluate(&mut self, client: &AgentClient) -> Result<ConditionResult, PollError> {
         let obstacle = match find_local_obstacle(client)? {
             Some(obstacle) => {
                 self.first_views_at = None;
@@ -49,7 +48,7 @@ impl OwnInstancesCondition {
     }
 
     /// Describes the live nodes that may not have this node's instances in their lookups, if there are any.
-    fn find_unconfirmed_nodes(&mut self, client: &AgentClient) -> Result<Option<String>, CliError> {
+    fn find_unconfirmed_nodes(&mut self, client: &AgentClient) -> Result<Option<String>, PollError> {
         let response = match client.get("/v1/views") {
             Err(RequestError::ResponseTimeout { .. }) => {
                 return Ok(Some("some nodes have not confirmed".to_owned()));
@@ -71,7 +70,7 @@ impl OwnInstancesCondition {
 }
 
 /// Describes why the agent's own instances are not all in service, or returns `None` if they are.
-fn find_local_obstacle(client: &AgentClient) -> Result<Option<String>, CliError> {
+fn find_local_obstacle(client: &AgentClient) -> Result<Option<String>, PollError> {
     let status: StatusBody = output::parse_response(&client.get("/v1/status")?)?;
     if !status.joined {
         return Ok(Some("this node has not joined its cluster".to_owned()));

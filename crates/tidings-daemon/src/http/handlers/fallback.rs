@@ -12,7 +12,11 @@ pub(crate) async fn reject_plain_http() -> Problem {
 pub(crate) fn https_required_problem() -> Problem {
     let fix =
         "use an https:// URL; on the command line, pass the CA certificate with --api-ca or TIDINGS_API_CA";
-    Problem::new(ProblemKind::BadRequest, "this agent requires HTTPS, but the request used plain HTTP", fix)
+    Problem::new(
+        ProblemKind::HttpsRequired,
+        "this agent requires HTTPS, but the request used plain HTTP",
+        fix,
+    )
 }
 
 pub(crate) async fn route_not_found(uri: Uri) -> Problem {

@@ -55,7 +55,7 @@ impl AppState {
             // The node has arrived since the caller looked for it.
             return still_joining_problem();
         }
-        unknown_node_problem(name, &members)
+        unknown_node_problem(name, &members).with_warning(self.cut_off_warning().await)
     }
 
     /// Builds the error response for a key that the known node `owner` does not have. `command` is the
@@ -70,6 +70,7 @@ impl AppState {
         let hint = self.shared_namesake_hint(key, command);
         let fix = hint.unwrap_or_else(|| format_suggestion(suggestion, &format!("tidings state {owner}")));
         Problem::new(ProblemKind::NoSuchKey, format!("node {owner} has no key {key:?}{owner_qualifier}"), fix)
+            .with_warning(self.cut_off_warning().await.filter(|_| owner != local_name))
     }
 
     /// Builds the error response for a service that no node has registered.
@@ -86,7 +87,7 @@ impl AppState {
             let names = format_truncated_list(&missing, MAX_LISTED_MEMBERS);
             format!("no service named {name} was found, but the services of {names} are unknown")
         };
-        Problem::new(ProblemKind::NoSuchService, detail, fix)
+        Problem::new(ProblemKind::NoSuchService, detail, fix).with_warning(self.cut_off_warning().await)
     }
 
     /// Returns a note for each label that one of this node's Consul instances shares with another service.

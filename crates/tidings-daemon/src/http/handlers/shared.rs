@@ -22,8 +22,7 @@ use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::handlers::kv::write::optional_duration_serde;
-use crate::http::middleware::completeness::WARNING_HEADER;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind, WARNING_HEADER};
 use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
 use crate::http::state::shared_access::{

@@ -9,10 +9,9 @@ use axum::response::Response;
 use tidings_api::text_format::format_truncated_list;
 use url::form_urlencoded;
 
-use crate::http::problem_details::Problem;
+use crate::http::problem_details::{Problem, WARNING_HEADER};
 use crate::http::state::AppState;
 
-pub(crate) const WARNING_HEADER: &str = "tidings-warning";
 const MAX_LISTED_MEMBERS: usize = 5;
 
 /// The middleware that refuses a listing of one node whose state is unknown, and marks a listing of all nodes.

@@ -207,7 +207,9 @@ impl OpenApiBuilder {
 fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bool {
     let common_problems = [
         (ProblemKind::BadRequest, true),
+        (ProblemKind::HttpsRequired, true),
         (ProblemKind::NodeStopped, true),
+        (ProblemKind::DiskFailing, route.problem_kinds.contains(&ProblemKind::InsufficientStorage)),
         (ProblemKind::AgentStarting, route.path != "/livez"),
         (ProblemKind::TooLarge, route.request_body.is_some()),
         (ProblemKind::RequestTimeout, route.request_body.is_some()),

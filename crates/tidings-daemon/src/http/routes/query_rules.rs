@@ -14,8 +14,7 @@ use percent_encoding::percent_decode_str;
 use schemars::SchemaGenerator;
 use url::form_urlencoded::{self, Serializer, byte_serialize};
 
-use crate::http::middleware::completeness::WARNING_HEADER;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind, WARNING_HEADER};
 use crate::http::routes::builder::{Route, Scope};
 use crate::http::routes::table;
 use crate::http::state::AppState;

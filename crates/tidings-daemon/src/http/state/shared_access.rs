@@ -161,9 +161,15 @@ impl AppState {
         Ok(())
     }
 
+    /// Returns the warning for answers about other nodes, if this node is cut off.
+    pub(crate) async fn cut_off_warning(&self) -> Option<&'static str> {
+        let is_cut_off = self.catalog.is_cut_off().await.unwrap_or(true);
+        is_cut_off.then_some("possibly stale: this node is cut off from its cluster")
+    }
+
     async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {
-        if self.catalog.is_cut_off().await? {
-            return Ok(Some("possibly stale: this node is cut off from its cluster"));
+        if let Some(warning) = self.cut_off_warning().await {
+            return Ok(Some(warning));
         }
         let warning = "possibly stale: some members have been missing since this node started";
         Ok((!self.catalog.state_gaps().await?.missing.is_empty()).then_some(warning))

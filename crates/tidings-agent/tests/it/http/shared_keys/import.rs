@@ -67,7 +67,7 @@ fn import_that_a_full_disk_refuses_is_not_on_that_disk() {
     );
     let agent = Agent::start_via_shell(&script, "ann", &["--data-dir", &data_dir, "--interval", "10s"]);
     agent.run_cli_ok(&["shared", "set", "color", "red"]);
-    import(&agent, &export(300, 0).replace("old", &"x".repeat(3_000)), &[]).assert_failed(1, "cannot save");
+    import(&agent, &export(300, 0).replace("old", &"x".repeat(3_000)), &[]).assert_failed(6, "cannot save");
 
     let disk = format!("/proc/{}/root{data_dir}", fs::read_to_string(pid_file).unwrap().trim());
     let map =

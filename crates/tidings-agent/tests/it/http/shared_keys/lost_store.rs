@@ -65,19 +65,19 @@ fn export_fails_if_the_saved_map_is_foreign_or_damaged() {
     let map =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap();
     fs::remove_file(map.join("store/journal")).unwrap();
-    start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "damaged");
+    start("export-staging").run_cli(&["shared", "export"]).assert_failed(6, "damaged");
     for slot in ["store/state-0", "store/state-1"] {
         fs::write(map.join(slot), "garbage").unwrap();
     }
     // The first start replaces the damaged files.
     drop(start("export-staging"));
     fs::remove_file(map.join("damaged")).unwrap();
-    start("export-staging").run_cli(&["shared", "export"]).assert_failed(1, "none is left");
+    start("export-staging").run_cli(&["shared", "export"]).assert_failed(6, "none is left");
 
     let renamed = start("export-production");
-    renamed.run_cli(&["shared", "export"]).assert_failed(1, "another name");
+    renamed.run_cli(&["shared", "export"]).assert_failed(6, "another name");
     renamed.run_cli_ok(&["shared", "set", "unrelated", "1"]);
-    renamed.run_cli(&["shared", "export"]).assert_failed(1, "another name");
+    renamed.run_cli(&["shared", "export"]).assert_failed(6, "another name");
 }
 
 #[test]
@@ -116,8 +116,8 @@ fn default_cannot_replace_the_value_of_a_silent_seed() {
     let seeds = [reserve_address(), reserve_address(), old.gossip_address].map(|seed| seed.to_string());
     let [ann, _bob] = start_two_of_three(&seeds);
     ann.request("GET", "/v1/shared/db/url", b"").assert_problem_json(503, "shared-unknown");
-    ann.run_cli(&["shared", "get", "db/url"]).assert_failed(1, &seeds[2]);
-    ann.run_cli(&["shared", "set", "db/url", "default"]).assert_failed(1, &seeds[2]);
+    ann.run_cli(&["shared", "get", "db/url"]).assert_failed(6, &seeds[2]);
+    ann.run_cli(&["shared", "set", "db/url", "default"]).assert_failed(6, &seeds[2]);
     assert_eq!(ann.get_json("/v1/status")["shared"]["waiting_for"], json!([seeds[2]]));
 
     old.signal("CONT");
@@ -167,7 +167,7 @@ fn damage_outlasts_restarts_until_an_import() {
     let agent = Agent::start("ann", &flags);
     agent.request("GET", "/v1/shared/color", b"").assert_problem_json(503, "shared-unknown");
     assert_eq!(kv_status(&agent, "GET", "color"), 500);
-    agent.run_cli(&["shared", "export"]).assert_failed(1, "damaged");
+    agent.run_cli(&["shared", "export"]).assert_failed(6, "damaged");
     assert!(agent.run_cli(&["status"]).stdout.contains(map.join("damaged").to_str().unwrap()));
     import_color(&agent);
     agent.poll_json_until("/v1/shared", |listing| listing["keys"][1].is_object());

@@ -221,7 +221,7 @@ fn watch_commands_follow_a_token_rotation_or_fail() {
     for mut watch in outdated {
         wait_until("the watch exits", || watch.child.try_wait().unwrap().is_some());
         let output = CommandOutput::from(watch.wait_with_output());
-        output.assert_failed(1, "the API token is not valid");
+        output.assert_failed(5, "the API token is not valid");
         assert!(!output.stdout.contains("s3cret"), "{}", output.stdout);
     }
 }

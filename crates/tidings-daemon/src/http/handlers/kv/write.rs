@@ -200,7 +200,7 @@ impl AppState {
             return Error::NoAnswer { owner, wait }.into();
         }
         Problem::new(
-            ProblemKind::InsufficientStorage,
+            ProblemKind::DiskFailing,
             format!(
                 "{owner} cannot answer the change request, because its disk is full or failing; the request \
                  was withdrawn, but the change may still be applied"

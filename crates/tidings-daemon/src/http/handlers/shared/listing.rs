@@ -16,8 +16,7 @@ use super::check_wait;
 use super::hints::describe_unusable_map;
 use crate::http::extractors::parse_query;
 use crate::http::handlers::kv::write::optional_duration_serde;
-use crate::http::middleware::completeness::WARNING_HEADER;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind, WARNING_HEADER};
 use crate::http::state::AppState;
 use crate::http::state::shared_access::{SharedRead, is_large_listing};
 

@@ -28,6 +28,7 @@ pub(super) fn unsupported_peers_warning(core: &Gossiper, now: Moment) -> Option<
 mod tests {
     use std::time::Duration;
 
+    use crate::driver::own_description::publish_own_description;
     use crate::testing::Network;
     use crate::{Error, Node};
 
@@ -39,8 +40,11 @@ mod tests {
         for (name, release) in [("ann", "0.1.5"), ("bob", "0.1.0"), ("cid", "0.2.0"), ("dan", "0.10.0")] {
             let peer =
                 Node::builder(name).network(&network).seeds([node.address().to_string()]).start().await?;
-            let description = format!(r#"{{"release":"{release}"}}"#).into();
-            peer.run_in_driver(|driver, now| driver.core.describe(now, description)).await??;
+            peer.run_in_driver(move |driver, now| {
+                release.clone_into(&mut driver.own_description.release);
+                publish_own_description(&mut driver.core, now, &driver.own_description);
+            })
+            .await?;
             peers.push(peer);
         }
         for (peer, names) in peers.iter().zip(["on ann, bob, and", "on bob, and"]) {

@@ -66,7 +66,11 @@ fn installation_file_refuses_another_key() {
     let flags =
         ["--name", "keeper", "--cluster", "stored", "--key-file", &path("keys"), "--data-dir", &path("data")];
     let output = run_failing_agent(&flags);
-    assert!(output.exit_code != Some(0) && output.stderr.contains("7aba3ac8"), "{}", output.stderr);
+    assert!(
+        output.exit_code != Some(0) && output.stderr.contains("another installation"),
+        "{}",
+        output.stderr
+    );
 }
 
 #[test]
@@ -81,6 +85,7 @@ fn default_data_directory_opens_whole() {
         keeper.run_cli_ok(&["wait", "--ready", "--shared"]);
         assert_eq!(shared_keys(&keeper, &SHARED_FIELDS), ["color green"]);
         assert_eq!(keeper.get_json("/v1/kv/keeper/role")["value"], "primary");
+        assert_eq!(keeper.get_json("/v1/services/web/8080")["port"], 8080);
         assert_eq!(
             lines(items(&keeper.get_json("/v1/services")), &["service", "port", "reason"]),
             ["web 8080 its node is in maintenance: new rack"]

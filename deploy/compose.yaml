@@ -22,8 +22,6 @@ x-node: &node
     # Shared keys are stored under this name, so an existing installation must keep the name that it has.
     TIDINGS_CLUSTER: compose-trial
     TIDINGS_KEY_FILE: /etc/tidings/keys
-    # ENCRYPTION=accept lets these agents replace unencrypted ones, one at a time.
-    TIDINGS_ENCRYPTION: ${ENCRYPTION:-on}
     # All nodes use the same list, because a node may be its own seed. Node names default to the hostnames.
     TIDINGS_SEED: node-1,node-2,node-3
     # Commands inside the container use the socket, which needs no token. Other containers use the port.

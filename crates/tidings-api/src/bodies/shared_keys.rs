@@ -129,9 +129,8 @@ pub struct SharedImportResultBody {
     /// The number of further keys that were ignored, because they are outside the pruned prefix. Absent if it is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignored: Option<NonZeroUsize>,
-    /// Absent from the answer of an agent of 0.1.5.
     #[serde(flatten)]
-    pub counts: Option<SharedEffectCountsBody>,
+    pub counts: SharedEffectCountsBody,
     /// Present only in a dry run: the keys that would change, sorted by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Vec<SharedEffectBody>>,

@@ -25,7 +25,8 @@ fn why_command_explains_a_peer_crash_after_an_agent_restart() {
         members.as_array().expect("a list").iter().find(|member| member["name"] == "bob").expect("bob");
     assert_eq!(bob_member["release"], env!("CARGO_PKG_VERSION"));
     assert!(bob_member["since"].is_string() && bob_member["place"].is_u64(), "{bob_member}");
-    ann.run_cli(&["why", "nobody"]).assert_failed(1, "unknown node \"nobody\"");
+    // Ann has lost her only peer, so she cannot know who has joined since.
+    ann.run_cli(&["why", "nobody"]).assert_failed(6, "unknown node \"nobody\"");
     let gossip_address = ann.gossip_address.to_string();
     ann.signal("TERM");
     ann.wait_for_exit();

@@ -53,7 +53,7 @@ fn every_file_and_stdin_has_a_limit() {
     ] {
         let output = run_with_endless_input(&args);
         assert!(
-            matches!(output.exit_code, Some(1 | 2)) && output.stderr.contains(limit),
+            matches!(output.exit_code, Some(1 | 2 | 3 | 5)) && output.stderr.contains(limit),
             "{args}: {}",
             output.stderr
         );

@@ -133,9 +133,8 @@ fn scripts_run_only_from_files_and_only_while_they_are_allowed() {
 
     dir.write("tidings.toml", "consul_local_script_checks = true");
     assert_eq!(agent.run_cli_json(&["reload"])["needs_restart"], json!([]));
-    let checks =
-        repeat_blocking_query_until(&agent, "health/checks/db", |checks| checks[0]["Status"] == "passing");
-    assert_eq!(checks[0]["Output"], "$HOME; a\n");
+    repeat_blocking_query_until(&agent, "health/checks/db", |checks| checks[0]["Status"] == "passing");
+    assert_eq!(consul_get(&agent, "agent/checks")["service:db"]["Output"], "$HOME; a\n");
     let over_http = json!({"Name": "web", "Check": {"Args": ["true"], "Interval": "1h"}});
     assert_eq!(consul_request(&agent, "PUT", "agent/service/register", &over_http).status, 400);
 

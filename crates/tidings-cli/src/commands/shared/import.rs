@@ -61,9 +61,8 @@ fn describe(result: &SharedImportResultBody) -> String {
     }
     let verb = if result.changes.is_some() { "would import" } else { "imported" };
     let _ = write!(text, "{verb} {}", format_count(result.imported, "key"));
-    if let Some(SharedEffectCountsBody { added, changed, deleted }) = result.counts {
-        let _ = write!(text, ": {added} added, {changed} changed, {deleted} deleted");
-    }
+    let SharedEffectCountsBody { added, changed, deleted } = result.counts;
+    let _ = write!(text, ": {added} added, {changed} changed, {deleted} deleted");
     if let Some(ignored) = result.ignored {
         let _ = write!(text, "\nignored {} outside the pruned folder", format_count(ignored.get(), "key"));
     }

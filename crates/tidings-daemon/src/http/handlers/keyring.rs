@@ -130,8 +130,11 @@ impl FromRequestParts<Arc<AppState>> for MayChangeKeys {
             return Ok(Self);
         }
         let key = parts.headers.get(CURRENT_KEY_HEADER).and_then(|value| value.to_str().ok());
-        if is_current_key(&state.node, key.unwrap_or_default().to_owned()).await? {
-            return Ok(Self);
+        match is_current_key(&state.node, key.unwrap_or_default().to_owned()).await {
+            // The handler explains that there are no keys to change.
+            Ok(true) | Err(tidings::Error::NoKeys) => return Ok(Self),
+            Ok(false) => {}
+            Err(error) => return Err(error.into()),
         }
         Err(Problem::new(
             ProblemKind::MissingKey,

@@ -111,7 +111,7 @@ fn count<'a>(effects: impl Iterator<Item = (&'a SharedRecord, SharedEffect)>) ->
     SharedImportResultBody {
         imported,
         ignored: None,
-        counts: Some(counts),
+        counts,
         changes: None,
         confirmed: false,
         warning: None,

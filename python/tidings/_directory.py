@@ -5,6 +5,7 @@ It has these files:
 - `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `key` is the generated encryption key. The empty file `key.generated` shows that no other key has replaced it.
+  A new key stays in `key.pending` until the directory has accepted it, so that a refusal can name its fingerprint.
 - `keyring-FINGERPRINT` has the encryption keys to which the cluster has rotated from the key with that fingerprint.
 - `installation` has the fingerprints of the encryption keys that any slot has been used with.
 - `slot-N/` is the data directory of node N, and `slot-N.lock` is held while a process has that slot.
@@ -202,6 +203,7 @@ class Directory:
     def save_key(self, key: str) -> None:
         if not self.is_generated_key(key):
             _replace(self.path / "key", key.strip() + "\n")
+            (self.path / "key.pending").unlink(missing_ok=True)
         if not (self.path / "key.generated").exists():
             with unless_disk_is_full():
                 (self.path / "key.generated").touch(0o600)
@@ -215,12 +217,16 @@ class Directory:
         return is_lone_host and (self.path / "key.generated").exists() and not _read(self.path / "key")
 
     def key(self) -> str:
-        """Returns the host's own encryption key, or a new one that has yet to be saved. Needs the start lock."""
+        """Returns the host's own encryption key, which may still be pending. Needs the start lock."""
         path = self.path / "key"
         # The directory would take this key for its installation's, and then refuse the application's own.
         if self._had_explicit_key_in_earlier_release():
             raise Error(f"{self.path} was last used with `key`: pass that key, or another data_dir")
-        key = _read(path) or _native.random_key()
+        if not _read(path):
+            path = self.path / "key.pending"
+        if not _read(path):
+            _replace(path, _native.random_key() + "\n")
+        key = _read(path)
         try:
             _native.fingerprints(key)
         except ValueError as error:

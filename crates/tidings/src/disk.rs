@@ -64,6 +64,7 @@ use file_system::{add_file_name_context, indicates_damaged_file};
 pub(crate) use journal::JOURNAL_FILE;
 use journal::{Journal, JournalIntegrity};
 use lock::DirectoryLock;
+pub use preflight_check::saved_node_name;
 pub(crate) use preflight_check::{check_data_dir_free, check_data_dir_usable};
 use state_format::{EncodeState, StateFormat};
 use vanished_files::SavedCopy;

@@ -452,10 +452,7 @@ impl Error {
             }
             Self::Stopped => "start the node again",
             Self::AmbiguousPrefix { prefix } => {
-                return Some(format!(
-                    "to name the folder, end it with a slash, as in {:?}",
-                    format!("{prefix}/")
-                ));
+                return Some(format!("to name the folder, end it with a slash, as in \"{prefix}/\""));
             }
             Self::OutsidePrefix { .. } => "pass whole keys, including the prefix",
             Self::InvalidKeys { .. } => "pass one encryption key per line, each 32 random bytes in base64",

@@ -5,7 +5,7 @@
 
 pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without_digest, unheard_seeds};
 pub use crate::disk::text::{MalformedText, decode_text};
-pub use crate::disk::{fsync, permissions, secret_file};
+pub use crate::disk::{fsync, permissions, saved_node_name, secret_file};
 pub use crate::encryption::installation::has_saved_keys;
 pub use crate::encryption::node_methods::{is_current_key, reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::administration::may_miss_running_member;
@@ -36,7 +36,9 @@ pub mod counters {
 
 /// Socket helpers.
 pub mod net {
-    pub use crate::net::{address_argument, bind_tcp, bind_udp, has_address, is_local_ip, source_address};
+    pub use crate::net::{
+        address_argument, bind_tcp, bind_udp, has_address, is_local_ip, source_address, try_address,
+    };
 }
 
 /// Further reads and writes of the [shared keys](crate::shared), and of their files.

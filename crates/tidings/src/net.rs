@@ -191,3 +191,11 @@ pub(crate) fn socket_address_family(bind_address: SocketAddr) -> AddressFamily {
         SocketAddr::V6(_) => AddressFamily::V6,
     }
 }
+
+/// Fails if this process could not listen on `address` even if the port were free. Returns the address that it would get.
+pub fn try_address(address: SocketAddr) -> io::Result<SocketAddr> {
+    match UdpSocket::bind(address) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(address),
+        result => result?.local_addr(),
+    }
+}

@@ -1,6 +1,7 @@
 //! Starts the node with its restored instances, once a previous process has released what the agent needs.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(super) async fn start_node(
             }
             tracing::info!("another process is using the data directory: waiting for that process to exit");
         }
+        record_owner(dir, &config.validate()?, config);
     }
     let saved = SavedAddresses::load(config);
     let builder = saved_seed_addresses(builder, saved.seeds.clone());
@@ -63,10 +65,7 @@ pub(super) async fn start_node(
             instances.initial_registrations()
         };
         let error = match start_with_instances(builder, restore).await {
-            Ok(node) => {
-                record_owner(&node, config);
-                return Ok((node, instances));
-            }
+            Ok(node) => return Ok((node, instances)),
             // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
             // key the node was about to refuse.
             Err(Error::Write(_)) if !is_state_full => {
@@ -86,12 +85,13 @@ pub(super) async fn start_node(
     }
 }
 
-/// Must follow the node's start, which saves the state under the present name.
-fn record_owner(node: &Node, config: &AgentConfig) {
-    let Some(dir) = &config.data_dir else { return };
-    let name = node.name().as_str();
+/// Precedes the node's start, so that a start which fails under a new hostname leaves a directory that the next one finds.
+fn record_owner(dir: &Path, name: &str, config: &AgentConfig) {
     if let Some(former_name) = config.previous_hostname.as_ref().filter(|former_name| *former_name != name) {
-        tracing::warn!("the hostname has changed, so the node {former_name} continues as {name}");
+        tracing::warn!(
+            "the hostname has changed, so the node {former_name} continues as {name}: if other agents report \
+             {former_name} as unreachable or missing, run `tidings remove {former_name}` there"
+        );
     }
     if let Err(error) = DirectoryOwner::new(name, config.name.is_none(), dir).save(dir) {
         tracing::warn!(%error, "cannot record the node's name in {}", dir.display());

@@ -12,7 +12,7 @@ use tidings::{Member, MemberState, Node};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::listen_address::ApiAddress;
 
-use super::{data_dir_lock, node_error_to_cli_error, unresolved_node_builder};
+use super::{data_dir_lock, node_error_to_cli_error};
 use crate::config::{AgentConfig, AgentFlags, DEFAULT_GOSSIP_PORT};
 use crate::http::{BindError, Listeners};
 use crate::services::ServiceRegistry;
@@ -29,7 +29,7 @@ pub(super) fn check_config_file(flags: &AgentFlags) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Fails if `node` would lose its state, or could not start with the settings in `next`.
+/// Fails if `node` would lose its state with the settings in `next`, or if another process has one of their addresses.
 pub(super) async fn check_settings(
     node: &Node,
     running: &AgentConfig,
@@ -37,13 +37,7 @@ pub(super) async fn check_settings(
 ) -> Result<(), CliError> {
     check_state_is_kept(node, running, &next).await?;
     check_ports(node, running, &next)?;
-    check_unix_socket(&running.api_address, &next.api_address).await?;
-    // A start would wait for a new name that does not resolve, or fail if the name has only unusable addresses.
-    let new_advertise =
-        next.advertise_address.as_ref().filter(|_| next.advertise_address != running.advertise_address);
-    let Some(advertise) = new_advertise else { return Ok(()) };
-    let builder = unresolved_node_builder(&next)?.advertise_one_of(advertise.resolve_once().await?);
-    tidings::internal::builder::check_start(&builder).await.map_err(|error| node_error_to_cli_error(&error))
+    check_unix_socket(&running.api_address, &next.api_address).await
 }
 
 /// Fails if changes that the agent has acknowledged may exist only in its memory, or if a start could not write

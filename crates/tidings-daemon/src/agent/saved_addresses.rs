@@ -77,18 +77,25 @@ impl SavedAddresses {
         if self.machine.is_empty() { Duration::MAX } else { DNS_PATIENCE }
     }
 
+    /// Returns the address that the name in `advertise` led to in the previous run.
+    pub(super) fn previous_answer(&self, advertise: &AdvertiseAddress) -> Option<SocketAddr> {
+        let AdvertiseAddress::InterfaceOrHost { port, .. } = advertise else { return None };
+        let ip = self.node.filter(|_| self.advertise == Some(advertise.to_string()))?;
+        Some(SocketAddr::new(ip, *port))
+    }
+
     pub(super) async fn resolve(&self, advertise: &AdvertiseAddress) -> Result<Vec<SocketAddr>, CliError> {
-        let saved_ip = self.node.filter(|_| self.advertise == Some(advertise.to_string()));
-        let (Some(ip), AdvertiseAddress::InterfaceOrHost { port, .. }) = (saved_ip, advertise) else {
+        let Some(saved) = self.previous_answer(advertise) else {
             return advertise.wait_until_resolved().await;
         };
+        let ip = saved.ip();
         if let Ok(Ok(addresses)) = timeout(DNS_PATIENCE, advertise.wait_until_resolved()).await {
             return Ok(addresses);
         }
         tracing::warn!(
             "{advertise} (the `advertise` setting) does not resolve yet, so the node keeps the address {ip}"
         );
-        Ok(vec![SocketAddr::new(ip, *port)])
+        Ok(vec![saved])
     }
 }
 

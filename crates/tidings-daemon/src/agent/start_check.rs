@@ -3,24 +3,25 @@
 //! The start, a reload, `config show` and `doctor` call this module. `restart` and the upgrade of the package run
 //! `config show`. Nothing here changes a file, or depends on whether the agent is already running.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::fmt::Display;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
 
+use rustix::fs::{Access, access};
 use tidings::internal::has_saved_keys;
+use tidings::internal::net::try_address;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::runtime::Handle;
 
+use super::saved_addresses::SavedAddresses;
 use super::{data_dir_lock, node_error_to_cli_error, unresolved_node_builder};
-use crate::config::{AdvertiseAddress, AgentConfig, ConsulDefinitions, ResolvedConfig};
+use crate::config::{AgentConfig, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
 
-/// An address of each IP version, from the ranges that are reserved for documentation.
-const NETWORK_EXAMPLES: [SocketAddr; 2] =
-    both_versions(Ipv4Addr::new(192, 0, 2, 1), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
-const LOOPBACK_EXAMPLES: [SocketAddr; 2] = both_versions(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
-
-const fn both_versions(ipv4: Ipv4Addr, ipv6: Ipv6Addr) -> [SocketAddr; 2] {
-    [SocketAddr::new(IpAddr::V4(ipv4), 0), SocketAddr::new(IpAddr::V6(ipv6), 0)]
-}
+/// Stands in for the address of a network interface that has none yet. It is reserved for documentation.
+const EXAMPLE_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// What a start or a reload reads besides the settings.
 pub struct AgentFiles {
@@ -52,55 +53,77 @@ pub(super) fn check_machine(settings: &ResolvedConfig, runtime: &Handle) -> Resu
     let config = &settings.config;
     settings.check_default_data_dir()?;
     check_no_data_is_abandoned(settings)?;
-    let builder = unresolved_node_builder(config)?;
-    let check = |advertised: &[SocketAddr]| {
-        let builder = builder.clone().advertise_one_of(advertised.iter().copied());
-        let result = runtime.block_on(tidings::internal::builder::check_start(&builder));
-        result.map_err(|error| node_error_to_cli_error(&error))
-    };
-    match &config.advertise_address {
-        None => check(&[])?,
-        Some(AdvertiseAddress::Literal(address)) => check(&[*address])?,
-        // A start must not wait for DNS, so the name is resolved only if its addresses matter.
-        Some(_) if check(&NETWORK_EXAMPLES).is_ok() && check(&LOOPBACK_EXAMPLES).is_ok() => {}
-        Some(name) => match name.resolve() {
-            Ok(addresses) if !addresses.is_empty() => check(&addresses)?,
-            _ => check(&NETWORK_EXAMPLES)?,
-        },
+    let mut builder = unresolved_node_builder(config)?;
+    if let Some(advertise) = &config.advertise_address {
+        // A start does not depend on DNS if it has the previous answer.
+        let saved = SavedAddresses::load(config).previous_answer(advertise);
+        let addresses = saved.map_or_else(|| advertise.resolve(), |address| Ok(vec![address]))?;
+        let example = addresses.is_empty().then(|| example_address(config));
+        builder = builder.advertise_one_of(addresses.into_iter().chain(example));
     }
+    let result = runtime.block_on(tidings::internal::builder::check_start(&builder));
+    result.map_err(|error| node_error_to_cli_error(&error))?;
     check_client_addresses(config)
 }
 
-/// Refuses a first start under a new name, if this may be the agent that last ran here under the hostname.
+fn example_address(config: &AgentConfig) -> SocketAddr {
+    let listen =
+        config.gossip_listen_address.filter(|listen| listen.is_ipv6() && !listen.ip().is_unspecified());
+    listen.unwrap_or((EXAMPLE_IP, 0).into())
+}
+
+/// Refuses to start empty, or from the wrong directory, if another default directory may have this agent's data.
 fn check_no_data_is_abandoned(settings: &ResolvedConfig) -> Result<(), CliError> {
-    let Some((dir, name)) = settings.directory_of_unnamed_agent() else { return Ok(()) };
-    if data_dir_lock::is_held_by_another_agent(&dir) || !has_saved_keys(&dir) {
+    let has_unused_data = |dir: &Path| !data_dir_lock::is_held_by_another_agent(dir) && has_saved_keys(dir);
+    let Some((dir, name)) = settings.rival_data_dirs().into_iter().find(|(dir, _)| has_unused_data(dir))
+    else {
         return Ok(());
-    }
+    };
+    let setting = if settings.config.validate()? == name { "name" } else { "renamed_from" };
     Err(CliError::new(
         ExitKind::Usage,
         format!(
-            "the agent would start empty, although {} has the data that it saved as {name}",
+            "{} has data that this agent may have saved as {name}, and would leave behind",
             dir.display()
         ),
         format!(
-            "to keep that data, set `renamed_from = \"{name}\"`; to run a further node, set `data_dir`; to start \
-             over, delete that directory"
+            "to use that data, set `{setting} = \"{name}\"`; to leave it to another node, set `data_dir`; to discard \
+             it, delete that directory"
         ),
     ))
 }
 
-/// Tests only the IP addresses, because the running agent may hold the ports.
+/// Ignores whether a port or a socket is in use, because the running agent may hold it.
 fn check_client_addresses(config: &AgentConfig) -> Result<(), CliError> {
+    let refuse = |address: &dyn Display, setting: &str, reason: &dyn Display| {
+        let message = format!("cannot listen on {address} (the `{setting}` setting): {reason}");
+        Err(CliError::new(
+            ExitKind::Failed,
+            message,
+            "choose an address of this machine that the agent's user may use",
+        ))
+    };
+    let mut taken = Vec::from_iter(config.gossip_listen_address.map(|listen| ("listen", listen)));
     for (setting, address) in
         config.http_addresses().into_iter().chain(config.dns_address.map(|dns| ("dns", dns)))
     {
-        let mut any_port = address;
-        any_port.set_port(0);
-        if let Err(error) = UdpSocket::bind(any_port) {
-            let message = format!("cannot listen on {address} (the `{setting}` setting): {error}");
-            return Err(CliError::new(ExitKind::Failed, message, "choose an IP address of this machine"));
+        if let Err(error) = try_address(address) {
+            return refuse(&address, setting, &error);
         }
+        if let Some((other, _)) = taken.iter().find(|(_, other)| address.port() != 0 && *other == address) {
+            return refuse(&address, setting, &format_args!("`{other}` has the same address"));
+        }
+        taken.push((setting, address));
     }
-    Ok(())
+    let Some(path) = &config.api_address.unix_socket else { return Ok(()) };
+    check_socket_path(path).or_else(|error| refuse(&format_args!("unix:{}", path.display()), "api", &error))
+}
+
+fn check_socket_path(path: &Path) -> io::Result<()> {
+    std::os::unix::net::SocketAddr::from_pathname(path)?;
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.file_type().is_socket() => Ok(()),
+        Ok(_) => Err(io::Error::other("a file that is not a socket already exists at this path")),
+        Err(_) => Ok(access(path.with_file_name("."), Access::WRITE_OK)?),
+    }
 }

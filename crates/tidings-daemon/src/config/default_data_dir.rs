@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rustix::fs::{Access, access};
+use tidings::internal::saved_node_name;
 use tidings_api::error::{CliError, ExitKind};
 
 use crate::config::directory_owner::{DirectoryOwner, this_machine};
@@ -25,9 +26,13 @@ impl ResolvedConfig {
             self.config.data_dir = self.find_default_data_dir();
         }
         if self.config.name.is_none() {
-            let owner = self.config.data_dir.as_deref().and_then(DirectoryOwner::load);
-            let owner = owner.filter(|owner| owner.was_unnamed_on(&this_machine()));
-            self.config.previous_hostname = owner.map(|owner| owner.name);
+            let is_own = |dir: &&Path| {
+                DirectoryOwner::load(dir).is_some_and(|owner| owner.was_unnamed_on(&this_machine()))
+            };
+            // A start that fails may or may not have saved the state under its new name.
+            let saved_name =
+                self.config.data_dir.as_deref().filter(is_own).and_then(|dir| saved_node_name(dir).ok()?);
+            self.config.previous_hostname = saved_name.map(|name| name.to_string());
         }
     }
 
@@ -46,13 +51,26 @@ impl ResolvedConfig {
         Some(cluster_dir.join(directory))
     }
 
-    /// If the default directory has yet to be created, returns the directory and the name of an agent that has run
-    /// under the hostname, perhaps on this machine.
-    pub(crate) fn directory_of_unnamed_agent(&self) -> Option<(PathBuf, String)> {
-        let is_new_default = |dir: &&Path| self.setting_origin("data_dir").is_none() && !dir.exists();
-        let cluster_dir = self.config.data_dir.as_deref().filter(is_new_default)?.parent()?;
-        let owner = list_owners(cluster_dir).find(|owner| owner.was_unnamed_on(&this_machine()))?;
-        Some((cluster_dir.join(owner.directory), owner.name))
+    /// Returns the other default directories that this agent may have used, each with the name of its node.
+    pub(crate) fn rival_data_dirs(&self) -> Vec<(PathBuf, String)> {
+        let default_dir =
+            self.config.data_dir.as_deref().filter(|_| self.setting_origin("data_dir").is_none());
+        let Some((dir, cluster_dir)) = default_dir.and_then(|dir| Some((dir, dir.parent()?))) else {
+            return Vec::new();
+        };
+        let is_new = !dir.exists();
+        let is_unnamed = self.config.name.is_none();
+        let hostname = node_name_from_hostname();
+        let is_rival = |(other_dir, owner): &(PathBuf, DirectoryOwner)| {
+            if DirectoryOwner::load(other_dir).is_some() {
+                return is_new && owner.was_unnamed_on(&this_machine());
+            }
+            // Without a record, only its name suggests that a directory was an unnamed agent's.
+            let has_hostname = hostname.as_ref() == Some(&owner.name);
+            if is_new { is_unnamed || has_hostname } else { is_unnamed && has_hostname && other_dir != dir }
+        };
+        let owners = list_owners(cluster_dir).map(|owner| (cluster_dir.join(&owner.directory), owner));
+        owners.filter(is_rival).map(|(other_dir, owner)| (other_dir, owner.name)).collect()
     }
 
     /// Fails if the agent is meant to use its default data directory, and cannot.

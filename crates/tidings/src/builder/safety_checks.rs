@@ -1,7 +1,7 @@
 //! Refuses a node that any machine could join, or whose data directory belongs to another installation, and
 //! foresees whether a node would start.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use tidings_core::NodeName;
 use super::Builder;
 use crate::disk;
 use crate::encryption::installation::{Installation, InstallationRecord};
-use crate::encryption::key_file::KeySource;
+use crate::encryption::key_file::{KeySource, warn_if_readable_by_others};
 use crate::encryption::mode::Encryption;
 use crate::encryption::{self, Encryptor};
 use crate::error::Error;
+use crate::net::try_address;
 use crate::runtime::clock::wall_clock_now;
 use crate::seeds;
 use crate::transport::binding::choose_advertised_address;
@@ -37,11 +38,15 @@ impl Builder {
     }
 
     /// Checks that the locked data directory belongs to the installation of `encryptor`, and records its keys.
+    /// Warns if other users can read the key file.
     pub(super) fn enter_installation(
         &self,
         encryptor: Option<&Encryptor>,
         is_loopback_only: bool,
     ) -> Result<Option<Arc<Installation>>, Error> {
+        if let Some(KeySource::File(path)) = self.active_key_source() {
+            warn_if_readable_by_others(&path);
+        }
         let Some(installation) = self.installation() else { return Ok(None) };
         installation.admit(&self.describe_keys(encryptor, is_loopback_only))?;
         Ok(Some(Arc::new(installation)))
@@ -95,11 +100,8 @@ pub async fn check_start(builder: &Builder) -> Result<(), Error> {
     }
     check_safety(builder).await?;
     let Some(listen) = builder.listen else { return Ok(()) };
-    let mut any_port = listen;
-    any_port.set_port(0);
-    let bound = UdpSocket::bind(any_port).and_then(|socket| socket.local_addr());
-    let bound = bound.map_err(|source| Error::Bind { address: listen, source })?;
-    choose_advertised_address(&builder.advertise, if listen.port() == 0 { bound } else { listen }).map(drop)
+    let bound = try_address(listen).map_err(|source| Error::Bind { address: listen, source })?;
+    choose_advertised_address(&builder.advertise, bound).map(drop)
 }
 
 /// Fails if [`start`](Builder::start) would refuse the encryption keys, or the lack of them. A seed that does not

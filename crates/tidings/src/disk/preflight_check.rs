@@ -33,7 +33,7 @@ pub(crate) fn check_data_dir_usable(
         Ok(metadata) if metadata.is_dir() => {}
         Ok(_) => return Err(data_dir_error(dir)(io::ErrorKind::NotADirectory.into())),
         // The node would create the directory, which needs write access to the nearest existing ancestor.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.is_symlink() => {
             let ancestor = dir.ancestors().skip(1).find(|ancestor| ancestor.exists());
             let ancestor =
                 ancestor.filter(|ancestor| !ancestor.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -50,13 +50,18 @@ pub(crate) fn check_data_dir_usable(
     {
         check_writable(&file).map_err(data_dir_error(&file))?;
     }
-    let disk = <Disk>::unlocked(dir, name.clone());
-    match disk.scan_state_slots().map_err(data_dir_error(dir))?.newest.map(|newest| newest.node_name) {
+    match saved_node_name(dir).map_err(data_dir_error(dir))? {
         Some(owner) if owner != *name && former_name != Some(&owner) => {
             Err(Error::DataDirOfAnother { path: dir.to_owned(), owner: owner.to_string() })
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the name of the node whose state is saved in `dir`, if any.
+pub fn saved_node_name(dir: &Path) -> io::Result<Option<NodeName>> {
+    let disk = <Disk>::unlocked(dir, NodeName::new("any").expect("the name is valid"));
+    Ok(disk.scan_state_slots()?.newest.map(|newest| newest.node_name))
 }
 
 /// Returns an error if this process may not write to the file or directory at `path`.

@@ -63,6 +63,7 @@ impl ReloadedKeys {
 impl KeyFileReload {
     pub(crate) async fn read(self) -> Result<ReloadedKeys, Error> {
         let (keys, changed_at_ms) = self.key_file.read(KEY_FILE_RELOAD_TIMEOUT).await?;
+        key_file::warn_if_readable_by_others(self.key_file.path());
         Ok(ReloadedKeys {
             keys,
             keys_changed_at_ms: changed_at_ms,

@@ -3,7 +3,9 @@
 //! The file is read at startup and on each reload, and is rewritten when a command changes the keys.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use crate::disk::secret_file;
 
 #[cfg(feature = "encryption")]
 pub use file::{fingerprints, random_key};
@@ -39,6 +41,12 @@ impl fmt::Debug for KeySource {
                 f.debug_struct("SharedDir").field("dir", dir).finish_non_exhaustive()
             }
         }
+    }
+}
+
+pub(crate) fn warn_if_readable_by_others(path: &Path) {
+    if let Some(fix) = secret_file::permission_fix(path) {
+        tracing::warn!(path = %path.display(), "other users can read the key file: {fix}");
     }
 }
 
@@ -101,7 +109,7 @@ mod file {
     use tidings_encryption::{Key, Keyring};
 
     use crate::disk::text::{MalformedText, decode_text};
-    use crate::disk::{fsync, permissions, secret_file};
+    use crate::disk::{fsync, permissions};
     use crate::error::Error;
 
     /// The maximum size of a key file, in bytes.
@@ -144,9 +152,6 @@ mod file {
         // A comment may have any encoding.
         let text = decode_text(&text).unwrap_or_else(MalformedText::into_lossy_text);
         let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;
-        if let Some(fix) = secret_file::permission_fix(path) {
-            tracing::warn!(path = %path.display(), "other users can read the key file: {fix}");
-        }
         let modified_at_ms = modified_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let changed_at_ms =
             Keyring::parse_file_timestamp(&text).unwrap_or(u64::try_from(modified_at_ms).unwrap_or(u64::MAX));

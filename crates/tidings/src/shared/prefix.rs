@@ -4,8 +4,9 @@ use crate::error::Error;
 
 /// Refuses a prefix that ends within a word, because `envs/pr-4` also covers `envs/pr-42/`.
 pub fn check_deleted_prefix(prefix: &str) -> Result<(), Error> {
-    // In decomposed text, an accented letter ends in a combining mark.
-    if prefix.ends_with(|last: char| last.is_alphanumeric() || matches!(last, '\u{300}'..='\u{36f}')) {
+    // A letter can end in a combining mark. Outside ASCII, `escape_debug` escapes those and invisible characters.
+    let is_mark = |last: char| !last.is_ascii() && last.escape_debug().len() > 1;
+    if prefix.ends_with(|last: char| last.is_alphanumeric() || is_mark(last)) {
         return Err(Error::AmbiguousPrefix { prefix: prefix.to_owned() });
     }
     Ok(())
@@ -17,7 +18,7 @@ mod tests {
 
     #[test]
     fn prefix_must_end_between_words() {
-        for prefix in ["prod", "envs/pr-4", "café", "cafe\u{301}", "配置", "v٤"] {
+        for prefix in ["prod", "envs/pr-4", "café", "cafe\u{301}", "配置", "v٤", "ไม้"] {
             assert!(check_deleted_prefix(prefix).is_err(), "{prefix}");
         }
         for prefix in ["", "prod/", "user:", "app.", "pr-4-", "配置/"] {

@@ -139,8 +139,8 @@ impl FromRequestParts<Arc<AppState>> for MayChangeKeys {
         Err(Problem::new(
             ProblemKind::MissingKey,
             "this agent has no API token, so a change of its encryption keys needs one of the current keys",
-            "run `tidings keyring` on the agent's machine, as a user who can read its key file; over HTTP, send a \
-             line of that file in the header `Tidings-Key`",
+            "run `tidings keyring` on the agent's machine, as a user who can read its key file, and keep a current key \
+             in that file; over HTTP, send such a key in the header `Tidings-Key`",
         ))
     }
 }

@@ -47,6 +47,14 @@ fn host<'a>(home: &'a Machine, hostname: &'a str, machine_id: &'a str) -> Host<'
     Host { home, hostname, machine_id }
 }
 
+/// Returns a home directory in which 0.2.0 has run as `keeper`.
+fn home_of_the_last_release() -> Machine {
+    let home = Machine::new();
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/0.2.0/state");
+    assert!(Command::new("cp").args(["-R", stored]).arg(home.path("state")).status().unwrap().success());
+    home
+}
+
 fn write_role(agent: Agent, role: &str) {
     agent.run_cli_ok(&["set", "role", role]);
     stop(agent);
@@ -62,9 +70,7 @@ fn read_role(agent: Agent) -> String {
 #[test]
 #[ignore = "needs root"]
 fn agent_of_the_last_release_keeps_everything_through_new_hostnames() {
-    let home = Machine::new();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/0.2.0/state");
-    assert!(Command::new("cp").args(["-R", stored]).arg(home.path("state")).status().unwrap().success());
+    let home = home_of_the_last_release();
     for hostname in ["keeper", "second", "third", "keeper"] {
         let agent = host(&home, hostname, "a").start(&[]);
         agent.run_cli_ok(&["wait", "--ready", "--shared"]);
@@ -135,4 +141,37 @@ fn agent_does_not_start_empty_beside_data_that_may_be_its_own() {
         assert_eq!(read_role(renamed.start(&[args, &["--renamed-from", "one"]].concat())), "first");
         assert_eq!(read_role(renamed.start(args)), "first");
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn directory_of_the_last_release_is_not_left_behind_silently() {
+    for (hostname, args) in [("other", &[][..]), ("keeper", &["--name", "other"])] {
+        let home = home_of_the_last_release();
+        let renamed = host(&home, hostname, "a");
+        renamed.show_config(args).assert_failed(2, "set `renamed_from = \"keeper\"`");
+        assert_eq!(read_role(renamed.start(&[args, &["--renamed-from", "keeper"]].concat())), "primary");
+    }
+
+    // Clones can have the same machine ID.
+    let home = home_of_the_last_release();
+    write_role(
+        host(&home, "clone", "a").start(&["--data-dir", "state/tidings-agent/tidings/clone"]),
+        "clone",
+    );
+    host(&home, "keeper", "a").show_config(&[]).assert_failed(2, "set `name = \"keeper\"`");
+    assert_eq!(read_role(host(&home, "keeper", "a").start(&["--name", "keeper"])), "primary");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn failed_start_under_a_taken_hostname_does_not_block_the_next() {
+    let home = Machine::new();
+    let peer = Agent::start("peer", &["--cluster", "tidings"]);
+    let args = ["--seed", &peer.gossip_address.to_string()].map(str::to_owned);
+    let args = args.each_ref().map(String::as_str);
+    write_role(host(&home, "one", "a").start(&args), "first");
+    let output = host(&home, "peer", "a").command("agent", &args).output().unwrap();
+    CommandOutput::from(output).assert_failed(1, "choose a different node name");
+    assert_eq!(read_role(host(&home, "one", "a").start(&args)), "first");
 }

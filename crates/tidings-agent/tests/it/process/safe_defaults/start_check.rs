@@ -23,6 +23,7 @@ fn unusable_file_is_refused_before_the_first_start_too() {
     machine.new_key_file("keys");
     machine.write_secret("short", "short");
     machine.write_secret("empty", "");
+    std::os::unix::fs::symlink("missing", machine.path("dangling")).unwrap();
     for (flags, text) in [
         ("--key-file keys --api-token-file missing", "missing cannot be read"),
         ("--key-file keys --api-token-file empty", "contains no token"),
@@ -31,6 +32,9 @@ fn unusable_file_is_refused_before_the_first_start_too() {
         ("--key-file missing", "cannot use the key file missing"),
         ("--key-file short", "cannot use the key file short"),
         ("--data-dir keys", "cannot use the data directory keys"),
+        ("--data-dir dangling", "cannot use the data directory dangling"),
+        ("--encryption off --api unix:missing/api.sock", "missing/api.sock (the `api` setting)"),
+        ("--encryption off --api unix:keys", "not a socket"),
     ] {
         assert_cannot_start(&machine, &flags.split(' ').collect::<Vec<_>>(), text);
     }
@@ -50,9 +54,14 @@ fn directory_of_another_node_is_refused() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs a kernel that refuses foreign addresses")]
-fn address_of_another_machine_is_refused() {
+fn unusable_address_is_refused() {
     let shown = Machine::new().run(&["config", "show"], &["--dns", "192.0.2.1:53"]);
     shown.assert_failed(1, "cannot listen on 192.0.2.1:53 (the `dns` setting)");
+    let shown =
+        Machine::new().run(&["config", "show"], &["--api", "127.0.0.1:8600", "--dns", "127.0.0.1:8600"]);
+    shown.assert_failed(1, "`api` has the same address");
+    let shown = Machine::new().run(&["config", "show"], &["--advertise", "no-such-interface.invalid"]);
+    shown.assert_failed(1, "cannot advertise no-such-interface.invalid");
 }
 
 #[test]

@@ -257,7 +257,7 @@ impl AgentConfig {
 
     /// Returns the name under which the node may have saved its data.
     pub(crate) fn former_name(&self) -> Option<&str> {
-        self.previous_node_name.as_deref().or(self.previous_hostname.as_deref())
+        self.previous_hostname.as_deref().or(self.previous_node_name.as_deref())
     }
 
     /// Returns the names of the settings whose values differ between `self` and `other`.

@@ -1,7 +1,6 @@
 //! Starts the node with its restored instances, once a previous process has released what the agent needs.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +36,6 @@ pub(super) async fn start_node(
             }
             tracing::info!("another process is using the data directory: waiting for that process to exit");
         }
-        record_owner(dir, &config.validate()?, config);
     }
     let saved = SavedAddresses::load(config);
     let builder = saved_seed_addresses(builder, saved.seeds.clone());
@@ -65,7 +63,10 @@ pub(super) async fn start_node(
             instances.initial_registrations()
         };
         let error = match start_with_instances(builder, restore).await {
-            Ok(node) => return Ok((node, instances)),
+            Ok(node) => {
+                record_owner(node.name().as_str(), config);
+                return Ok((node, instances));
+            }
             // The saved instances exceed the node's state limits. A crash can leave a saved instance whose
             // key the node was about to refuse.
             Err(Error::Write(_)) if !is_state_full => {
@@ -85,8 +86,8 @@ pub(super) async fn start_node(
     }
 }
 
-/// Precedes the node's start, so that a start which fails under a new hostname leaves a directory that the next one finds.
-fn record_owner(dir: &Path, name: &str, config: &AgentConfig) {
+fn record_owner(name: &str, config: &AgentConfig) {
+    let Some(dir) = &config.data_dir else { return };
     if let Some(former_name) = config.previous_hostname.as_ref().filter(|former_name| *former_name != name) {
         tracing::warn!(
             "the hostname has changed, so the node {former_name} continues as {name}: if other agents report \

@@ -88,15 +88,20 @@ impl SavedAddresses {
         let Some(saved) = self.previous_answer(advertise) else {
             return advertise.wait_until_resolved().await;
         };
-        let ip = saved.ip();
-        if let Ok(Ok(addresses)) = timeout(DNS_PATIENCE, advertise.wait_until_resolved()).await {
-            return Ok(addresses);
-        }
-        tracing::warn!(
-            "{advertise} (the `advertise` setting) does not resolve yet, so the node keeps the address {ip}"
-        );
-        Ok(vec![saved])
+        Ok(resolve_briefly(advertise).await.unwrap_or_else(|| {
+            let ip = saved.ip();
+            tracing::warn!(
+                "{advertise} (the `advertise` setting) does not resolve yet, so the node keeps the address {ip}"
+            );
+            vec![saved]
+        }))
     }
+}
+
+/// Resolves `advertise` for a node that has a previous answer to fall back on.
+pub(super) async fn resolve_briefly(advertise: &AdvertiseAddress) -> Option<Vec<SocketAddr>> {
+    let addresses = timeout(DNS_PATIENCE, advertise.resolve_once()).await.ok()?.ok()?;
+    (!addresses.is_empty()).then_some(addresses)
 }
 
 /// Link-local addresses are left out, because they come and go with containers.

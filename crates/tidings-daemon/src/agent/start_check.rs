@@ -15,7 +15,7 @@ use tidings::internal::net::try_address;
 use tidings_api::error::{CliError, ExitKind};
 use tokio::runtime::Handle;
 
-use super::saved_addresses::SavedAddresses;
+use super::saved_addresses::{SavedAddresses, resolve_briefly};
 use super::{data_dir_lock, node_error_to_cli_error, unresolved_node_builder};
 use crate::config::{AgentConfig, ConsulDefinitions, ResolvedConfig};
 use crate::http::access_control::AccessControl;
@@ -55,9 +55,10 @@ pub(super) fn check_machine(settings: &ResolvedConfig, runtime: &Handle) -> Resu
     check_no_data_is_abandoned(settings)?;
     let mut builder = unresolved_node_builder(config)?;
     if let Some(advertise) = &config.advertise_address {
-        // A start does not depend on DNS if it has the previous answer.
-        let saved = SavedAddresses::load(config).previous_answer(advertise);
-        let addresses = saved.map_or_else(|| advertise.resolve(), |address| Ok(vec![address]))?;
+        let addresses = match SavedAddresses::load(config).previous_answer(advertise) {
+            Some(saved) => runtime.block_on(resolve_briefly(advertise)).unwrap_or_else(|| vec![saved]),
+            None => advertise.resolve()?,
+        };
         let example = addresses.is_empty().then(|| example_address(config));
         builder = builder.advertise_one_of(addresses.into_iter().chain(example));
     }

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rustix::fs::{Access, access};
-use tidings::internal::saved_node_name;
 use tidings_api::error::{CliError, ExitKind};
 
 use crate::config::directory_owner::{DirectoryOwner, this_machine};
@@ -26,13 +25,9 @@ impl ResolvedConfig {
             self.config.data_dir = self.find_default_data_dir();
         }
         if self.config.name.is_none() {
-            let is_own = |dir: &&Path| {
-                DirectoryOwner::load(dir).is_some_and(|owner| owner.was_unnamed_on(&this_machine()))
-            };
-            // A start that fails may or may not have saved the state under its new name.
-            let saved_name =
-                self.config.data_dir.as_deref().filter(is_own).and_then(|dir| saved_node_name(dir).ok()?);
-            self.config.previous_hostname = saved_name.map(|name| name.to_string());
+            let owner = self.config.data_dir.as_deref().and_then(DirectoryOwner::load);
+            let owner = owner.filter(|owner| owner.was_unnamed_on(&this_machine()));
+            self.config.previous_hostname = owner.map(|owner| owner.name);
         }
     }
 

@@ -8,13 +8,14 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
+use tidings::internal::saved_node_name;
 
 use crate::durable_fs::replace_atomically;
 
 const FILE_NAME: &str = "owner";
 
 /// The contents of the file.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct DirectoryOwner {
     pub(super) name: String,
     /// Whether `name` was the hostname, as opposed to a setting.
@@ -33,14 +34,16 @@ impl DirectoryOwner {
     }
 
     pub(super) fn load(dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(dir.join(FILE_NAME)).ok()?).ok()
+        let owner: Self = serde_json::from_slice(&fs::read(dir.join(FILE_NAME)).ok()?).ok()?;
+        // A start that failed, for example because its name was taken, may have saved the state under that name.
+        let saved_name = saved_node_name(dir).ok().flatten();
+        Some(Self { name: saved_name.map_or(owner.name, |name| name.to_string()), ..owner })
     }
 
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
-        if Self::load(dir).as_ref() == Some(self) {
-            return Ok(());
-        }
-        replace_atomically(&dir.join(FILE_NAME), &serde_json::to_vec(self)?)
+        let path = dir.join(FILE_NAME);
+        let json = serde_json::to_vec(self)?;
+        if fs::read(&path).is_ok_and(|old| old == json) { Ok(()) } else { replace_atomically(&path, &json) }
     }
 
     /// Returns whether this agent ran under the hostname of `machine`.

@@ -141,6 +141,12 @@ fn agent_does_not_start_empty_beside_data_that_may_be_its_own() {
         assert_eq!(read_role(renamed.start(&[args, &["--renamed-from", "one"]].concat())), "first");
         assert_eq!(read_role(renamed.start(args)), "first");
     }
+
+    // `renamed_from` may stay in the configuration.
+    let home = home_of_the_last_release();
+    for hostname in ["second", "third"] {
+        assert_eq!(read_role(host(&home, hostname, "a").start(&["--renamed-from", "keeper"])), "primary");
+    }
 }
 
 #[test]
@@ -174,4 +180,10 @@ fn failed_start_under_a_taken_hostname_does_not_block_the_next() {
     let output = host(&home, "peer", "a").command("agent", &args).output().unwrap();
     CommandOutput::from(output).assert_failed(1, "choose a different node name");
     assert_eq!(read_role(host(&home, "one", "a").start(&args)), "first");
+
+    // Neither does a failed start under a `name`.
+    stop(host(&home, "two", "a").start(&args));
+    let renamed = [&args[..], &["--name", "peer", "--renamed-from", "two"]].concat();
+    assert!(!host(&home, "two", "a").command("agent", &renamed).output().unwrap().status.success());
+    assert_eq!(read_role(host(&home, "two", "a").start(&args)), "first");
 }

@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     fn wait_for_output(&mut self, machine: &str, command: &str, expected: &str) {
-        self.run(machine, &format!("until [ \"$({command})\" = '{expected}' ]; do :; done"));
+        self.run(machine, &format!("until [ \"$({command})\" = '{expected}' ]; do sleep 0.02; done"));
     }
 
     /// Starts `HAProxy` and its handler on api-1.

@@ -25,35 +25,35 @@ fn every_file_and_stdin_has_a_limit() {
     std::os::unix::fs::symlink("/dev/zero", dir.path().join("web.json")).unwrap();
     let start = "agent --name b --listen 127.0.0.1:0 --api 127.0.0.1:0 --encryption off";
     let api = format!("--api {}", agent.api_endpoint);
-    for (args, limit) in [
-        (format!("{start} --config /dev/zero"), "16 MiB"),
-        (start.replace("--encryption off", "--key-file /dev/zero"), "65536 bytes"),
-        (format!("{start} --api-token-file /dev/zero"), "16 MiB"),
-        (format!("{start} --api-cert /dev/zero --api-key /dev/zero"), "16 MiB"),
-        (format!("{start} --api-cert {dir_name}/cert --api-key /dev/zero"), "16 MiB"),
+    for (args, exit_code, limit) in [
+        (format!("{start} --config /dev/zero"), 2, "16 MiB"),
+        (start.replace("--encryption off", "--key-file /dev/zero"), 1, "65536 bytes"),
+        (format!("{start} --api-token-file /dev/zero"), 1, "16 MiB"),
+        (format!("{start} --api-cert /dev/zero --api-key /dev/zero"), 1, "16 MiB"),
+        (format!("{start} --api-cert {dir_name}/cert --api-key /dev/zero"), 1, "16 MiB"),
         #[cfg(feature = "consul")]
-        (format!("{start} --consul 127.0.0.1:0 --consul-config-dir {dir_name}"), "16 MiB"),
-        (format!("{start} --ready-alone-after 500000000000y"), "10000 years"),
-        (format!("members {api} --api-token-file /dev/zero"), "16 MiB"),
-        (format!("members {api} --api-ca /dev/zero"), "16 MiB"),
-        (format!("keyring install /dev/zero {api}"), "16 MiB"),
-        (format!("keyring use /dev/stdin {api}"), "16 MiB"),
-        (format!("set a - {api}"), "65536 bytes"),
-        (format!("trace a - {api}"), "65536 bytes"),
-        (format!("query a - {api}"), "65536 bytes"),
-        (format!("publish a {api}"), "65536 bytes"),
-        (format!("publish a --lines {api}"), "65536 bytes"),
-        (format!("wait --ready --timeout 500000000000y {api}"), "10000 years"),
+        (format!("{start} --consul 127.0.0.1:0 --consul-config-dir {dir_name}"), 2, "16 MiB"),
+        (format!("{start} --ready-alone-after 500000000000y"), 2, "10000 years"),
+        (format!("members {api} --api-token-file /dev/zero"), 5, "16 MiB"),
+        (format!("members {api} --api-ca /dev/zero"), 3, "16 MiB"),
+        (format!("keyring install /dev/zero {api}"), 2, "16 MiB"),
+        (format!("keyring use /dev/stdin {api}"), 2, "16 MiB"),
+        (format!("set a - {api}"), 1, "65536 bytes"),
+        (format!("trace a - {api}"), 1, "65536 bytes"),
+        (format!("query a - {api}"), 1, "65536 bytes"),
+        (format!("publish a {api}"), 1, "65536 bytes"),
+        (format!("publish a --lines {api}"), 1, "65536 bytes"),
+        (format!("wait --ready --timeout 500000000000y {api}"), 2, "10000 years"),
         #[cfg(feature = "sim")]
-        ("sim run /dev/zero".to_owned(), "16 MiB"),
+        ("sim run /dev/zero".to_owned(), 2, "16 MiB"),
         #[cfg(feature = "sim")]
-        ("sim replay /dev/zero".to_owned(), "16 MiB"),
+        ("sim replay /dev/zero".to_owned(), 2, "16 MiB"),
         #[cfg(feature = "sim")]
-        ("sim lab spread --nodes 10 --runs 4000000000".to_owned(), "1000000"),
+        ("sim lab spread --nodes 10 --runs 4000000000".to_owned(), 2, "1000000"),
     ] {
         let output = run_with_endless_input(&args);
         assert!(
-            matches!(output.exit_code, Some(1 | 2 | 3 | 5)) && output.stderr.contains(limit),
+            output.exit_code == Some(exit_code) && output.stderr.contains(limit),
             "{args}: {}",
             output.stderr
         );

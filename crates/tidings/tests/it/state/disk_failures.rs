@@ -26,7 +26,10 @@ fn set_disk_failing(dir: &Path, is_failing: bool) {
     for file in STATE_FILES {
         let (file, backup) = (dir.join(file), dir.join(format!("{file}.kept")));
         if is_failing {
-            fs::rename(&file, &backup).and_then(|()| fs::create_dir(&file)).unwrap();
+            // The node writes a file again as soon as it misses it.
+            while fs::create_dir(&file).is_err() {
+                fs::rename(&file, &backup).unwrap();
+            }
         } else {
             fs::remove_dir(&file).and_then(|()| fs::rename(&backup, &file)).unwrap();
         }

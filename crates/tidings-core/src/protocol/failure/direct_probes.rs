@@ -131,6 +131,7 @@ impl FailureDetection<'_> {
         let min_suspects =
             if is_small_cluster { QUIET_PROBING_MIN_SUSPECTS - 1 } else { QUIET_PROBING_MIN_SUSPECTS };
         if suspect_count < min_suspects {
+            self.detector.quiet_node_probes_per_round = 0;
             return Vec::new();
         }
         let now = self.now.moment;

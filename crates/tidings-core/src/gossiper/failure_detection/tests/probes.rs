@@ -188,3 +188,15 @@ fn helper_answers_from_its_verdict_a_later_contact_or_a_departure() {
         );
     }
 }
+
+#[test]
+fn second_search_for_survivors_starts_as_small_as_the_first() {
+    let mut observer = Observer::with_peers(99);
+    for first_suspect in [0, 3] {
+        let suspects = observer.peers[first_suspect..][..3].to_vec();
+        observer.fail_probes(&suspects, 1);
+        assert_eq!(observer.search_sizes(), [4, 16, 64]);
+        observer.hear_all_except(&[]);
+        assert_eq!(observer.search_sizes(), [0]);
+    }
+}

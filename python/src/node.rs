@@ -160,8 +160,8 @@ impl Node {
         })
     }
 
-    fn rate_limit(&self, name: String, per_second: f64, burst: f64) -> PyResult<Future> {
-        let burst = Duration::try_from_secs_f64(burst).unwrap_or(Duration::MAX);
+    fn rate_limit(&self, name: String, per_second: f64, burst: Option<f64>) -> PyResult<Future> {
+        let burst = burst.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
         self.call(async move |node| {
             Ok(RateLimit(ProcessLocal::new(node.rate_limit(&name, per_second).await?.with_burst(burst))))
         })

@@ -27,8 +27,9 @@ _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in ef
 class Node:
     """A member of the cluster named `cluster`. Create it at module level, also if the server forks afterwards.
 
-    The constructor, `watch`, `subscribe` and `rate_limit` start nothing. Any other use starts the node in the calling
-    process, and a forked child starts one of its own. `with` and `async with` start and close the node.
+    The constructor, `rate_limit` and streams without a callback start nothing. A callback starts the node in the
+    background, in this process or in its server's workers. Any other use starts the node in the calling process, and a
+    forked child starts one of its own. `with` and `async with` start and close the node.
 
     Args:
         cluster: The application's name. Processes with the same name and directory find each other.
@@ -177,8 +178,9 @@ class Node:
     ) -> Stream[dict[str, bytes]]:
         """Yields all keys that begin with `prefix`, at once and after each change. A slow reader skips states.
 
-        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. This method, or
-        the node's start, waits up to two seconds for the callback's first call.
+        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. It starts the node
+        in the background. On a running node, this method waits up to two seconds for the callback's first call, and
+        otherwise the start does.
         """
         self._lifecycle.has_read_keys = True
         return _streams.watch(self._lifecycle, _arguments.text("prefix", prefix), callback)
@@ -203,11 +205,12 @@ class Node:
         _native.validate_topic(_arguments.text("topic", topic))
         return _streams.subscribe(self._lifecycle, topic, callback)
 
-    def rate_limit(self, name: str, per_second: float, burst: float = 1.0) -> RateLimit:
+    def rate_limit(self, name: str, per_second: float, burst: float | None = None) -> RateLimit:
         """Returns the limit `name`, which admits `per_second` requests a second in the whole cluster.
 
-        While it is unused, the limit saves up `burst` seconds' worth of requests. Asking for the same name again
-        returns the same limit, with the new rate and burst.
+        While it is unused, the limit saves up `burst` seconds' worth of requests. The default is a second, or
+        four requests for each process if that is more. For a strict quota, pass a small one, such as 0.05. Asking for
+        the same name again returns the same limit, with the new rate and burst.
 
         Do not name a limit after each client, because the processes would reject many requests within the limit, and
         each name costs gossip. Use `counters` for that.

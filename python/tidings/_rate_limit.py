@@ -22,9 +22,9 @@ class RateLimit:
     def __init__(self, lifecycle: Lifecycle, name: str) -> None:
         self._lifecycle = lifecycle
         self._name = name
-        self._rate_and_burst = (0.0, 0.0)
+        self._rate_and_burst: tuple[float, float | None] = (0.0, None)
         self._has_logged_refusal = False
-        self._attached: tuple[_native.Node, tuple[float, float], _native.RateLimit] | None = None
+        self._attached: tuple[_native.Node, tuple[float, float | None], _native.RateLimit] | None = None
 
     def acquire(self, cost: int = 1, timeout: float | None = 0) -> bool:
         """Returns whether a request that counts as `cost` requests is admitted within `timeout` seconds.
@@ -80,9 +80,10 @@ class RateLimits:
         self._lifecycle = lifecycle
         self._find = find
 
-    def get_or_create(self, name: str, per_second: float, burst: float) -> RateLimit:
+    def get_or_create(self, name: str, per_second: float, burst: float | None) -> RateLimit:
         _native.validate_rate_limit(_arguments.text("name", name), _arguments.number("per_second", per_second))
-        _arguments.number("burst", burst)
+        if burst is not None:
+            _arguments.number("burst", burst)
         limit = self._find(name)
         limit._rate_and_burst = (per_second, burst)
         self._lifecycle.add(limit)

@@ -97,7 +97,7 @@ pub enum InvalidLimit {
 /// let now = Moment::default();
 /// // This node is alone, so it holds the whole limit of ten requests per second.
 /// let mut quota = Quota::new(10.0, 7, true, now);
-/// assert_eq!(quota.try_acquire(1, now), Ok(()));
+/// assert_eq!(quota.try_acquire(10, now), Ok(()));
 /// let wait = quota.try_acquire(1, now).expect_err("the next request has to wait a tenth of a second");
 /// assert_eq!(quota.try_acquire(1, now + wait), Ok(()));
 /// ```
@@ -125,8 +125,10 @@ pub struct Quota {
     credit: Option<Credit>,
     /// The highest cost of the requests that are waiting, and until when they count as demand.
     waiting_request: Option<(f64, Moment)>,
-    /// For how long the nodes together may save up unused capacity.
-    burst: Duration,
+    /// For how long the nodes together may save up unused capacity, or `None` for the default.
+    burst: Option<Duration>,
+    /// The number of nodes among which the burst is divided.
+    node_count: usize,
     /// Whether this node has held the whole limit from the start, and has had no request.
     is_unused_and_alone: bool,
     /// The most that such a node can have saved up before its start.
@@ -165,7 +167,10 @@ struct NodeShareAndDemand {
 /// The minimum time between two gossiped updates of a node's [`Ledger`], the record of its share of a rate
 /// limit.
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
-const DEFAULT_BURST: Duration = Duration::from_millis(50);
+const MIN_DEFAULT_BURST: Duration = Duration::from_secs(1);
+/// The number of requests that the default burst holds for each node, at least. With fewer, requests that arrive at
+/// random moments are rejected far below the limit.
+const DEFAULT_SAVED_REQUESTS_PER_NODE: f64 = 4.0;
 /// How long a part of the rate limit must belong to no node before the nodes take it. This is longer than
 /// gossip needs to spread a change of shares.
 const ACQUIRE_FREE_CAPACITY_DELAY: Duration = Duration::from_secs(1);
@@ -176,6 +181,9 @@ const RELEASE_EXCESS_CAPACITY_DELAY: Duration = Duration::from_millis(300);
 /// number of nodes). It lets the node admit its first requests without waiting for other nodes to give it
 /// more.
 const IDLE_SHARE_FRACTION: f64 = 0.02;
+/// The fraction of its fair share below which a node is given more, although its demand is met. A node with few
+/// requests cannot estimate its demand, so it relies on its part of the spare capacity.
+const MIN_FAIR_SHARE_FRACTION: f64 = 0.75;
 /// The smallest change in request rate that is worth transferring to another node or gossiping, as a fraction
 /// of an equal share (the rate limit divided by the number of nodes).
 const MIN_TRANSFER_FRACTION: f64 = 0.02;
@@ -269,7 +277,8 @@ impl Quota {
             bucket: TokenBucket::new(now),
             credit: None,
             waiting_request: None,
-            burst: DEFAULT_BURST,
+            burst: None,
+            node_count: 1,
             is_unused_and_alone: is_alone,
             initial_savings: f64::INFINITY,
             strict_membership: None,
@@ -278,6 +287,7 @@ impl Quota {
             rng,
         };
         quota.configure_bucket(limit, 1, now);
+        quota.set_burst(None);
         quota
     }
 
@@ -294,14 +304,15 @@ impl Quota {
     }
 
     /// Lets the nodes together save up `burst` worth of the limit while it is unused, with effect from the next
-    /// [`update`](Self::update). The default is 50 ms.
+    /// [`update`](Self::update). With `None`, the default, that is a second, or four requests for each node if that is
+    /// more.
     ///
     /// A node that is alone, and has had no request yet, gets the whole burst at once, or what it has saved up in
     /// its [idle time](Self::set_idle_seconds).
-    pub fn set_burst(&mut self, burst: Duration) {
+    pub fn set_burst(&mut self, burst: Option<Duration>) {
         self.burst = burst;
         if self.is_unused_and_alone {
-            self.bucket.fill(self.limit * burst.as_secs_f64(), self.initial_savings);
+            self.bucket.fill(self.limit * self.burst().as_secs_f64(), self.initial_savings);
         }
     }
 
@@ -321,13 +332,16 @@ impl Quota {
 
     fn max_cost(&self) -> f64 {
         // The product of a rate and a burst may have been rounded down.
-        (60.0 * self.limit.max(1.0)).max((self.limit * self.burst.as_secs_f64()).round())
+        (60.0 * self.limit.max(1.0)).max((self.limit * self.burst().as_secs_f64()).round())
     }
 
     /// Returns the [burst](Self::set_burst).
     #[must_use]
     pub fn burst(&self) -> Duration {
-        self.burst
+        self.burst.unwrap_or_else(|| {
+            let seconds = DEFAULT_SAVED_REQUESTS_PER_NODE * count_as_f64(self.node_count) / self.limit;
+            Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(MIN_DEFAULT_BURST)
+        })
     }
 
     /// Makes the node earn its first request, and any debt, by running for as long as its share needs for them.
@@ -484,7 +498,8 @@ impl Quota {
         if let Some(credit) = &mut self.credit {
             credit.set_rate(share.max(limit / count_as_f64(node_count)), now);
         }
-        let capacity = (limit / count_as_f64(node_count) + share) / 2.0 * self.burst.as_secs_f64();
+        self.node_count = node_count;
+        let capacity = (limit / count_as_f64(node_count) + share) / 2.0 * self.burst().as_secs_f64();
         self.bucket.set_rate_and_capacity(share, capacity, now);
     }
 
@@ -656,7 +671,8 @@ impl Quota {
         let total_balance = live_balances.iter().map(|ledger| ledger.share_rate).sum();
         let fair_share = fair_shares(total_balance, &demands);
         let is_short = |index: usize| {
-            let needed = demands[index].min(fair_share[index]);
+            let needed =
+                demands[index].min(fair_share[index]).max(MIN_FAIR_SHARE_FRACTION * fair_share[index]);
             // A small shortfall still matters if it is most of what the node needs. Otherwise, a node that
             // joins late and has little demand would never get a share.
             let tolerance = (MIN_TRANSFER_FRACTION * equal_share).min(needed / 2.0);

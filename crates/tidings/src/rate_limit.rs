@@ -46,7 +46,7 @@ mod sync_task;
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), tidings::Error> {
 /// # let node = tidings::Node::builder("api-1").network(&tidings::testing::Network::new()).start().await?;
-/// let limit = node.rate_limit("api", 500.0).await?.with_burst(Duration::from_secs(1));
+/// let limit = node.rate_limit("api", 500.0).await?;
 /// match limit.try_acquire(1) {
 ///     Ok(()) => println!("admitted"),
 ///     Err(delay) => println!("rejected: retry after {delay:?}"),
@@ -248,9 +248,10 @@ impl RateLimit {
     /// Lets the nodes together save up `burst` worth of the limit while it is unused. All nodes should choose the
     /// same burst.
     ///
-    /// A quiet node saves up `rate × burst / (2 × nodes)` permits. Choose a burst at which that exceeds the largest clump
-    /// of requests to one node. The default of 50 ms suits only high rates and evenly spaced requests: where a node's
-    /// share is below 20 a second, it rejects a third of random requests at half the limit.
+    /// The default, which `None` restores, is a second, or four requests for each node if that is more. It admits single
+    /// requests at random moments. A quiet node saves up at least `rate × burst / (2 × nodes)` permits, so choose a burst
+    /// at which that exceeds the largest clump of requests to one node. For a strict quota, choose a small one, such as
+    /// 50 ms.
     ///
     /// In any period, the nodes admit at most what the limit allows in that period plus `burst`, and one more request
     /// each. A node without seeds or known peers starts with what it has saved up since it last used the limit. That is
@@ -258,12 +259,14 @@ impl RateLimit {
     /// Any other node starts with nothing saved up, and gets its one extra request only once it has run for as long as
     /// its share, or an equal one, needs to earn it, or for four minutes.
     #[must_use]
-    pub fn with_burst(self, burst: Duration) -> Self {
+    pub fn with_burst(self, burst: impl Into<Option<Duration>>) -> Self {
+        let burst = burst.into();
         if let Some(quota) = &mut self.0.lock_state().local_quota {
-            if quota.burst() != burst {
+            let previous_burst = quota.burst();
+            quota.set_burst(burst);
+            if quota.burst() != previous_burst {
                 self.0.sync_task_signal.wake.notify_one();
             }
-            quota.set_burst(burst);
         }
         self
     }

@@ -15,6 +15,13 @@ const NODE_COUNT: usize = 8;
 /// How long a request waits for capacity before it is dropped.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Creates a quota like [`Quota::new`], whose burst keeps any one second within 5 % of the limit.
+fn quota_with_small_burst(limit: f64, seed: u64, is_alone: bool, now: Moment) -> Quota {
+    let mut quota = Quota::new(limit, seed, is_alone, now);
+    quota.set_burst(Some(Duration::from_millis(50)));
+    quota
+}
+
 /// A function from a node's index and the current second to that node's requests per second.
 type DemandPattern = fn(usize, usize) -> usize;
 
@@ -62,7 +69,7 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let now = Moment::default();
-        let new_quota = |node| Quota::new(RATE_LIMIT, 100 * seed + node, false, now);
+        let new_quota = |node| quota_with_small_burst(RATE_LIMIT, 100 * seed + node, false, now);
         Self {
             rng: Rng::new(seed),
             now,
@@ -150,7 +157,7 @@ fn simulate(pattern: DemandPattern, scenario: &RateLimitScenario, seconds: usize
     let mut arrivals = [0_u32; NODE_COUNT];
     if scenario.has_fixed_shares {
         simulation.quotas = (0..NODE_COUNT as u64)
-            .map(|node| Quota::new(RATE_LIMIT / 8.0, node, true, simulation.now))
+            .map(|node| quota_with_small_burst(RATE_LIMIT / 8.0, node, true, simulation.now))
             .collect();
     }
     for step in 0..1_000 * seconds {
@@ -335,12 +342,12 @@ fn cluster_nearly_reaches_the_rate_limit_without_overshooting() {
                                      busiest    used   busiest   used steady  told
         equal                            101      99       101     99     99   0.1
         skewed                            38      34       100     95     95   0.1
-        one is busy                       23      19       100     95     97   0.2
-        random each second               101      81        98     85    NaN   2.0
-        random each 4 s                  101      82       101     94     96   0.8
-        random each 4 s, cut             101      84       101     95     97   0.7
+        one is busy                       23      19       100     94     97   0.4
+        random each second               101      81        99     84    NaN   2.0
+        random each 4 s                  101      82       101     93     96   0.7
+        random each 4 s, cut             101      84       101     95     97   0.6
         skewed, a crash                   38      44        99     96     96   0.1
-        random each 4 s, a crash          92      83       101     94     97   0.7
+        random each 4 s, a crash          92      83       101     94     96   0.6
     "#]]
     .assert_eq(&table);
 }
@@ -365,7 +372,7 @@ fn run_with_excess_demand(
 }
 
 fn fast_start_quota(cluster_size: usize, seed: u64) -> Quota {
-    let mut quota = Quota::new(RATE_LIMIT, seed, false, Moment::default());
+    let mut quota = quota_with_small_burst(RATE_LIMIT, seed, false, Moment::default());
     quota.enable_fast_start(cluster_size);
     quota
 }
@@ -411,7 +418,8 @@ fn later_claimant_releases_doubly_claimed_capacity() {
 fn fast_start_takes_only_capacity_that_no_peer_holds() {
     let mut now = Moment::default();
     let holding_peer =
-        run_with_excess_demand(&mut Quota::new(RATE_LIMIT, 1, true, now), &[], &mut now, 1).unwrap();
+        run_with_excess_demand(&mut quota_with_small_burst(RATE_LIMIT, 1, true, now), &[], &mut now, 1)
+            .unwrap();
     let mut quota = fast_start_quota(2, 2);
     run_with_excess_demand(&mut quota, &[&holding_peer], &mut now, 3_000);
     assert_eq!(quota.share(), 0.0);
@@ -466,11 +474,16 @@ fn node_publishes_demand_that_outgrows_its_share_although_the_peer_seems_to_need
 fn many_nodes_with_a_small_surplus_each_give_a_new_node_its_share() {
     let now = Moment::default();
     let busy_peer = |id, start| {
-        let ledger = Ledger { id, start, demand: RATE_LIMIT, ..Quota::new(RATE_LIMIT, 0, false, now).ledger };
+        let ledger = Ledger {
+            id,
+            start,
+            demand: RATE_LIMIT,
+            ..quota_with_small_burst(RATE_LIMIT, 0, false, now).ledger
+        };
         PeerLedger { ledger, lost: None }
     };
     let peers: Vec<_> = (0..100).map(|id| busy_peer(id, if id == 0 { 0.0 } else { 5.0 })).collect();
-    let mut quota = Quota::new(RATE_LIMIT, 1, false, now);
+    let mut quota = quota_with_small_burst(RATE_LIMIT, 1, false, now);
     quota.ledger.start = 5.0;
     for _ in 0..100 {
         let _ = quota.try_acquire(1, now);

@@ -14,13 +14,15 @@ mod first_second_admission;
 mod strict;
 
 const RATE_LIMIT_PER_SECOND: f64 = 400.0;
+/// A burst that keeps the requests of any one second within 5 % of the limit.
+const SMALL_BURST: Duration = Duration::from_millis(50);
 
 async fn start_nodes_with_limit<const N: usize>(network: &Network) -> [(Node, RateLimit); N] {
     let mut nodes = Vec::new();
     for index in 0..N {
         let node =
             Node::builder(format!("node-{index}")).network(network).seeds(["node-0"]).start().await.unwrap();
-        let limit = node.rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap();
+        let limit = node.rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap().with_burst(SMALL_BURST);
         nodes.push((node, limit));
     }
     nodes.try_into().expect("there are N")
@@ -201,11 +203,14 @@ async fn a_late_node_with_little_demand_gets_a_share() {
 #[tokio::test(start_paused = true)]
 async fn every_idle_newcomer_gets_a_share_beside_a_busy_node() {
     let nodes = start_nodes_with_limit::<5>(&Network::new()).await.map(|(node, _)| node);
-    let busy = [(nodes[0].clone(), nodes[0].rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap())];
+    let busy = [(
+        nodes[0].clone(),
+        nodes[0].rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().with_burst(SMALL_BURST),
+    )];
     count_admitted_requests(&busy, [1_000], 5).await;
     let mut limits = Vec::new();
     for node in &nodes[1..] {
-        limits.push(node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap());
+        limits.push(node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().with_burst(SMALL_BURST));
         count_admitted_requests(&busy, [1_000], 2).await;
         assert!(limits.iter().all(|limit| limit.share() > 0.0), "{limits:?}");
     }

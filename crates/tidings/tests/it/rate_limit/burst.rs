@@ -26,6 +26,20 @@ async fn start(network: &Network, node_count: usize, per_second: f64) -> Vec<(No
     nodes
 }
 
+/// Starts eight nodes one after the other, which share ten requests a second with the default burst.
+async fn start_eight_with_default_burst() -> Vec<(Node, RateLimit)> {
+    let network = Network::new();
+    let mut nodes = Vec::new();
+    for index in 0..8 {
+        let node = Node::builder(format!("n{index}")).network(&network).seeds(["n0"]).start().await.unwrap();
+        let limit = node.rate_limit("api", 10.0).await.unwrap();
+        nodes.push((node, limit));
+        sleep(index * SECOND / 10).await;
+    }
+    sleep(10 * SECOND).await;
+    nodes
+}
+
 /// Sends requests to random nodes at random moments. Returns how many were sent, and how many admitted.
 async fn offer(nodes: &[(Node, RateLimit)], per_second: usize, seconds: usize, seed: u64) -> (usize, usize) {
     let mut rng = Rng::new(seed);
@@ -68,6 +82,37 @@ async fn overload_gets_the_limit_plus_the_burst() {
             "{admitted} with a limit of {limit}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_burst_admits_light_traffic_and_bounds_an_overload() {
+    let nodes = start_eight_with_default_burst().await;
+    let (sent, admitted) = offer(&nodes, 3, 300, 1).await;
+    println!("eight nodes rejected {} of {sent}", sent - admitted);
+    assert!(100 * admitted >= 99 * sent, "admitted {admitted} of {sent}");
+    sleep(10 * SECOND).await;
+    let (_, admitted) = offer(&nodes, 50, 60, 1).await;
+    println!("eight nodes admitted {admitted} in a minute");
+    assert!((570..=600 + 8 * 4 + 8).contains(&admitted), "{admitted}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shares_of_idle_nodes_even_out() {
+    let shares: Vec<_> =
+        start_eight_with_default_burst().await.iter().map(|(_, limit)| limit.share()).collect();
+    assert!(shares.iter().all(|share| *share > 0.7 * 10.0 / 8.0), "{shares:?}");
+    assert!(shares.iter().sum::<f64>() < 10.01, "{shares:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn default_burst_is_a_second_or_four_requests() {
+    let node = Node::builder("ann").network(&Network::new()).start().await.unwrap();
+    for (name, per_second, expected) in [("fast", 100.0, 100), ("slow", 0.1, 4)] {
+        let limit = node.rate_limit(name, per_second).await.unwrap();
+        assert_eq!((0..200).filter(|_| limit.try_acquire(1).is_ok()).count(), expected);
+    }
+    let strict = node.rate_limit("strict", 100.0).await.unwrap().with_burst(SECOND / 20);
+    assert_eq!((0..200).filter(|_| strict.try_acquire(1).is_ok()).count(), 5);
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,7 +48,8 @@ async fn count_admitted_in_first_second(
     for (elapsed_ms, admitted) in (0..).zip(&mut admitted_per_ms) {
         for ((node, user), limit) in nodes.iter().zip(users).zip(&mut limits) {
             if elapsed_ms == user.limit_created_at_ms {
-                *limit = Some(node.rate_limit(name, rate.into()).await.unwrap());
+                *limit =
+                    Some(node.rate_limit(name, rate.into()).await.unwrap().with_burst(super::SMALL_BURST));
             }
             let Some(limit) = limit else { continue };
             let requests = (elapsed_ms + 1) * user.requests_per_second / 1_000

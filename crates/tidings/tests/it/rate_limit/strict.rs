@@ -22,7 +22,12 @@ async fn strict_limit_holds_if_it_is_created_during_a_partition() {
         network.cut(["node-0", "node-1"], ["node-2", "node-3"]);
         sleep(delay).await;
         for (node, limit) in &mut nodes[..3] {
-            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+            *limit = node
+                .rate_limit("new", RATE_LIMIT_PER_SECOND)
+                .await
+                .unwrap()
+                .with_burst(super::SMALL_BURST)
+                .strict();
         }
         let (admitted, peak_per_second) = count_admitted_requests(&nodes, [1_000, 10, 1_000, 0], 20).await;
         assert!(peak_per_second <= 424, "{peak_per_second} in a second");
@@ -39,7 +44,12 @@ async fn strict_limit_holds_if_a_partition_begins_while_capacity_is_free() {
         sleep(Duration::from_secs(10)).await;
         // The share of node 3 is free because that node either leaves, or never uses the limit.
         for (node, limit) in &mut nodes[..3 + usize::from(has_user_left)] {
-            *limit = node.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+            *limit = node
+                .rate_limit("new", RATE_LIMIT_PER_SECOND)
+                .await
+                .unwrap()
+                .with_burst(super::SMALL_BURST)
+                .strict();
         }
         if has_user_left {
             sleep(Duration::from_secs(10)).await;
@@ -69,7 +79,7 @@ async fn strict_limit_leaves_a_share_for_a_missing_member() {
 
     let ann = builder("ann").data_dir(dir.path()).rng_seed(1).start().await.unwrap();
     let _cid = builder("cid").start().await.unwrap();
-    let limit = ann.rate_limit("api", 300.0).await.unwrap().strict();
+    let limit = ann.rate_limit("api", 300.0).await.unwrap().with_burst(super::SMALL_BURST).strict();
     sleep(Duration::from_secs(30)).await;
     assert_eq!(limit.share().round(), 200.0);
     ann.remove("bob").await.unwrap();
@@ -97,11 +107,21 @@ async fn new_user_of_a_strict_limit_does_not_take_what_the_other_side_has_taken(
         let network = Network::new();
         let [(ann, _), (bob, _)] = start_nodes_with_limit(&network).await;
         sleep(Duration::from_secs(10)).await;
-        let early = ann.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+        let early = ann
+            .rate_limit("new", RATE_LIMIT_PER_SECOND)
+            .await
+            .unwrap()
+            .with_burst(super::SMALL_BURST)
+            .strict();
         sleep(Duration::from_millis(delay_ms)).await;
         network.cut(["node-0"], ["node-1"]);
         sleep(Duration::from_secs(30)).await;
-        let late = bob.rate_limit("new", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+        let late = bob
+            .rate_limit("new", RATE_LIMIT_PER_SECOND)
+            .await
+            .unwrap()
+            .with_burst(super::SMALL_BURST)
+            .strict();
         sleep(Duration::from_secs(30)).await;
         let total_share = early.share() + late.share();
         assert!((200.0..=400.0).contains(&total_share), "{early:?} and {late:?} after {delay_ms} ms");
@@ -148,7 +168,10 @@ async fn strict_limit_holds_through_random_changes_around_a_partition(seeds: Ran
                 _ => {
                     let Some(node) = unused_nodes.pop() else { continue };
                     let demand = *rng.pick(&[0, 50, 2_000]).unwrap();
-                    users.push((node.rate_limit("new", rate).await.unwrap().strict(), demand));
+                    users.push((
+                        node.rate_limit("new", rate).await.unwrap().with_burst(super::SMALL_BURST).strict(),
+                        demand,
+                    ));
                     nodes.push(node);
                 }
             }
@@ -181,7 +204,7 @@ async fn sides_that_created_a_strict_limit_apart_can_lower_it() {
     network.cut(["node-0"], ["node-1"]);
     for rate in [400.0, 200.0] {
         for (node, limit) in &mut nodes {
-            *limit = node.rate_limit("new", rate).await.unwrap().strict();
+            *limit = node.rate_limit("new", rate).await.unwrap().with_burst(super::SMALL_BURST).strict();
         }
         sleep(Duration::from_secs(20)).await;
         assert_eq!(total_share(&nodes).round(), rate);
@@ -227,7 +250,12 @@ async fn strict_limit_fills_within_seconds_in_a_large_cluster() {
         );
     }
     sleep(Duration::from_secs(10)).await;
-    let limit = nodes[0].rate_limit("api", RATE_LIMIT_PER_SECOND).await.unwrap().strict();
+    let limit = nodes[0]
+        .rate_limit("api", RATE_LIMIT_PER_SECOND)
+        .await
+        .unwrap()
+        .with_burst(super::SMALL_BURST)
+        .strict();
     sleep(Duration::from_secs(2)).await;
     assert_eq!(limit.share(), RATE_LIMIT_PER_SECOND);
 }

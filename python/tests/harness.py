@@ -110,8 +110,6 @@ def write_manual_programs():
     """Saves each program of the manual under the name in its first line."""
     for program in manual_blocks("python"):
         Path(program.split()[1]).write_text(program)
-    [hook] = re.findall(r"In `gunicorn.conf.py`: `(.*?)`", (REPOSITORY / "docs/python.md").read_text())
-    Path("gunicorn.conf.py").write_text(hook)
 
 
 def commands(marker):

@@ -22,7 +22,7 @@ SERVERS = {
     "uvicorn": "uvicorn --workers {workers} --port {port} --no-access-log login_api:app",
 }
 STRATEGIES = ["fixed-window", "sliding-window-counter"]
-# These workers start their nodes at boot, as the manual advises.
+# These workers start their nodes before their first request.
 HOOK = "def post_worker_init(worker): __import__('shop').node.start()"
 
 

@@ -99,8 +99,8 @@ def test_fastapi(cleanup, node):
 @pytest.mark.parametrize("marker", ["login:app", "login_api:app"])
 def test_limit_for_each_client(cleanup, node, marker):
     request = serve(cleanup, marker)
-    wait_until(lambda: len(node.members()) == 5)
     assert wait_until(lambda: request("/login"))
+    assert len(node.members()) > 1
     # All four workers together would admit twenty on their own.
     assert 4 <= sum(request("/login") is not None for _ in range(40)) < 19
 

@@ -92,6 +92,16 @@ def test_rq(cleanup, redis_url, node, stream):
     assert_nothing_is_lost(node, stream)
 
 
+def test_rq_jobs_do_not_join_for_an_inherited_callback(cleanup, redis_url):
+    Path("idle.py").write_text(
+        "import threading, time, shop\n"
+        "def has_node(_):\n"
+        "    time.sleep(1)\n"
+        "    return any(thread.name == 'tidings' for thread in threading.enumerate())\n"
+    )
+    assert run_rq_jobs(cleanup, redis_url, "idle.has_node", [0]) == [False]
+
+
 def test_rq_jobs_get_no_free_token(cleanup, redis_url, node):
     limit = node.rate_limit("partner", 2 / 60)
     assert limit.acquire()
@@ -169,7 +179,6 @@ def test_celery(cleanup, redis_url, node, stream):
 )
 def test_django_on_uvicorn_workers(cleanup, node, stream, command):
     write_django_project()
-    Path("gunicorn.conf.py").unlink()
     port = free_port()
     server = start(cleanup, command.format(port=port), DJANGO_SETTINGS_MODULE="settings")
     for number in range(JOB_COUNT):

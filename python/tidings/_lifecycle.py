@@ -1,18 +1,21 @@
-"""Starts a node on first use in each process, and closes it at exit."""
+"""Starts a node on first use in each process, or for its callbacks, and closes it at exit."""
 
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from . import _native
+from . import _native, _servers
+from ._member import logger
 from ._native import Closed, Error
 from ._runner import Runner
 from ._settings import Settings
@@ -21,6 +24,8 @@ from ._waiting import now, wait, wait_async
 START_TIMEOUT = 20.0
 # A departure takes at most about ten seconds, unless the disk hangs.
 _CLOSE_TIMEOUT = 15.0
+# How long the callbacks of a node that could not start wait for the next attempt.
+_RETRY_SECONDS = 2.0
 
 # Nothing waits while it holds this lock, so that it also suits greenlets.
 _lock = threading.RLock()
@@ -50,8 +55,10 @@ class Lifecycle:
         self._runner: Runner | None = None
         self._joined: tuple[Runner, _native.Node] | None = None
         self._resources: weakref.WeakSet[Resource] = weakref.WeakSet()
-        # The resources that stay in use without a reference from the program.
+        # The streams with callbacks, which stay in use without a reference from the program.
         self.pinned: set[Resource] = set()
+        # The process in which a thread is starting the node for them.
+        self._starting_pid: int | None = None
         self.has_read_keys = False
         self.is_closed = False
         # The latest launch, unless a caller has given up waiting for it.
@@ -127,6 +134,33 @@ class Lifecycle:
             # Another thread may be closing the node.
             with suppress(Closed):
                 resource._attach(*joined)
+
+    def pin(self, stream: Resource) -> None:
+        """Keeps a `stream` with a callback, and starts the node for it in the background."""
+        self.pinned.add(stream)
+        runner = self._runner
+        if not self.is_closed and not (runner and runner.node and runner.pid == os.getpid()):
+            _servers.run_where_serving(self._start_for_callbacks)
+
+    def _start_for_callbacks(self) -> None:
+        """Tries until the node runs, because no caller would learn of a failure and try again."""
+        with _lock:
+            if self._starting_pid == os.getpid():
+                return
+            self._starting_pid = pid = os.getpid()
+        last_failure = None
+        while self.pinned and not (self.is_closed or _is_exiting) and pid == os.getpid():
+            try:
+                self.node(math.inf)
+                break
+            except Closed:
+                break
+            except (Error, ValueError) as error:
+                if str(error) != last_failure:
+                    logger.warning("callbacks do not run, because the node cannot start: %s", error)
+                last_failure = str(error)
+                time.sleep(_RETRY_SECONDS)
+        self._starting_pid = None
 
     def close(self) -> None:
         if runner := self._begin_close():
@@ -212,8 +246,7 @@ def _start_timeout(runner: Runner, timeout: float | None) -> float:
 
 def _check_not_uwsgi_master() -> None:
     # uWSGI forks without taking the GIL, so a worker deadlocks if the node's thread has it just then.
-    uwsgi = sys.modules.get("uwsgi")
-    if uwsgi and hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid()):
+    if _servers.is_uwsgi_master():
         raise Error(
             "the node cannot start before uWSGI has forked its workers: pass --lazy-apps to uWSGI, or do not use the "
             "node at import time"
@@ -249,6 +282,14 @@ def _forget_parents_nodes() -> None:
     _launched.clear()
 
 
+def _prepare_worker() -> None:
+    """Lets a new gunicorn worker run the callbacks that it has inherited. Other children start nothing."""
+    for nodes in _by_cluster.values():
+        for lifecycle in nodes:
+            if lifecycle.pinned:
+                _servers.run_in_gunicorn_workers(lifecycle._start_for_callbacks)
+
+
 def _close_all() -> None:
     global _is_exiting
     _is_exiting = True
@@ -260,4 +301,5 @@ def _close_all() -> None:
 
 
 os.register_at_fork(after_in_child=_forget_parents_nodes)
+os.register_at_fork(after_in_child=_prepare_worker)
 atexit.register(_close_all)

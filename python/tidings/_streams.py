@@ -75,7 +75,7 @@ class Stream(Generic[T]):
         self._own_launch = lifecycle.next_launch()
         lifecycle.add(self)
         if callback is not None:
-            lifecycle.pinned.add(self)
+            lifecycle.pin(self)
 
     def get(self, timeout: float | None = None) -> T:
         """Returns the next item. Raises `TimeoutError` after `timeout` seconds, and `Closed` once closed."""

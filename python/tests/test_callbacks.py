@@ -1,0 +1,156 @@
+"""In which processes a callback starts its node, under real servers."""
+
+import os
+import shlex
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+
+import pytest
+from harness import PATIENCE, free_port, kill_group, run_script, start_group, wait_until, write_manual_programs
+
+# Adds routes to the guide's `shop.py` that cache a price, and never use the node.
+CACHING_ROUTES = """
+import os, pathlib, uvicorn.middleware.wsgi
+
+@app.get("/price")
+def price():
+    return f"{os.getpid()} {prices.setdefault('7', pathlib.Path('price').read_text())}"
+
+asgi = uvicorn.middleware.wsgi.WSGIMiddleware(app)
+"""
+PAUSING_MASTER = "import time\ndef when_ready(server): time.sleep(5)\n"
+UWSGI = "uwsgi --master --processes 4 --enable-threads --module shop:app --http-socket 127.0.0.1:{port}"
+UVICORN_SCRIPT = """
+import sys, uvicorn, shop
+if __name__ == "__main__":
+    shop.node.close()
+    uvicorn.run("shop:asgi", workers=4, port=int(sys.argv[1]))
+"""
+
+
+@pytest.fixture(autouse=True)
+def programs():
+    write_manual_programs()
+
+
+def start(cleanup, command):
+    process = start_group(shlex.split(command))
+    cleanup.callback(kill_group, process)
+    return process
+
+
+def fetch_prices(port, workers):
+    """Returns the price at each worker, asking until `workers` have answered."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    prices = {}
+
+    def has_all():
+        for _ in range(20):
+            try:
+                with opener.open(f"http://127.0.0.1:{port}/price", timeout=PATIENCE) as response:
+                    pid, price = response.read().decode().split()
+            except OSError:
+                return False
+            prices[int(pid)] = price
+        return len(prices) >= workers
+
+    wait_until(has_all)
+    return set(prices.values())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "gunicorn --workers 4 --bind 127.0.0.1:{port} shop:app",
+        "gunicorn --workers 4 --bind 127.0.0.1:{port} --preload --config pausing.py shop:app",
+        "uvicorn --workers 4 --port {port} shop:asgi",
+        *(
+            pytest.param(command, marks=pytest.mark.slow)
+            for command in [
+                "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent shop:app",
+                "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent --preload shop:app",
+                "python serve.py {port}",
+                f"{UWSGI} --lazy-apps",
+                UWSGI,
+            ]
+        ),
+    ],
+)
+def test_every_worker_and_no_master_gets_invalidations(cleanup, node, command):
+    with open("shop.py", "a") as shop:
+        shop.write(CACHING_ROUTES)
+    Path("pausing.py").write_text(PAUSING_MASTER)
+    Path("serve.py").write_text(UVICORN_SCRIPT)
+    Path("price").write_text("old")
+    node.start()
+    port = free_port()
+    server = start(cleanup, command.format(port=port))
+    wait_until(lambda: len(node.members()) >= 5)
+    assert fetch_prices(port, 2) == {"old"}
+    Path("price").write_text("new")
+    node.publish("stale-prices", "7")
+    wait_until(lambda: fetch_prices(port, 2) == {"new"})
+    assert len(node.members()) == 5
+    assert not is_member(server.pid)
+
+
+def is_member(pid):
+    return any("slot-" in os.path.realpath(descriptor) for descriptor in Path(f"/proc/{pid}/fd").iterdir())
+
+
+def test_plain_script_gets_its_keys(node):
+    node.set("flags/dark", "on")
+    output, _ = run_script("""
+        import queue
+        flags = queue.Queue()
+        tidings.Node("shop").watch("flags/", flags.put)
+        print(flags.get())
+    """)
+    assert output == "{'flags/dark': b'on'}\n"
+    assert is_member(os.getpid())
+
+
+def test_callback_waits_for_the_import_of_its_module():
+    Path("settings.py").write_text(
+        "import queue, time, tidings\n"
+        "tidings.Node('shop').watch('', lambda keys: states.put(keys))\n"
+        "time.sleep(1)\n"
+        "states = queue.Queue()\n"
+    )
+    assert run_script("import settings; print(settings.states.get())")[0] == "{}\n"
+
+
+def test_failed_start_is_logged_and_repeated():
+    output, _ = run_script("""
+        import logging, queue
+        open("obstacle", "w").close()
+        logging.getLogger("tidings").addFilter(lambda record: os.path.isfile("obstacle") and os.remove("obstacle"))
+        states = queue.Queue()
+        tidings.Node("shop", data_dir="obstacle").watch("", states.put)
+        print(states.get())
+    """)
+    assert output == "{}\n"
+
+
+POOL_SCRIPT = """
+import multiprocessing, sys, threading, time
+{early_import}
+
+def count_node_threads(_):
+    import shop
+    time.sleep(1)
+    return sum(thread.name == "tidings" for thread in threading.enumerate())
+
+if __name__ == "__main__":
+    with multiprocessing.get_context(sys.argv[1]).Pool(1) as pool:
+        print(pool.map(count_node_threads, [0]))
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+@pytest.mark.parametrize("early_import", ["import shop", ""])
+def test_children_of_a_pool_do_not_join(method, early_import):
+    Path("pool.py").write_text(POOL_SCRIPT.format(early_import=early_import))
+    assert subprocess.check_output([sys.executable, "pool.py", method], text=True, timeout=PATIENCE) == "[0]\n"

@@ -106,7 +106,9 @@ impl KvRequest {
         let json = if self.separator.is_some() {
             serde_json::to_string(&Vec::from_iter(items.map(SharedItem::name)))
         } else {
-            serde_json::to_string(&Vec::from_iter(items.filter_map(SharedItem::record).map(KvEntry::from)))
+            serde_json::to_string(&Vec::from_iter(
+                items.filter_map(SharedItem::record).map(|record| KvEntry::new(record, store)),
+            ))
         };
         Some(json.expect("strings and numbers can be serialized"))
     }
@@ -123,15 +125,17 @@ struct KvEntry<'a> {
     modify_index: u64,
 }
 
-impl<'a> From<&'a SharedRecord> for KvEntry<'a> {
-    fn from(record: &'a SharedRecord) -> Self {
+impl<'a> KvEntry<'a> {
+    fn new(record: &'a SharedRecord, store: &SharedStore) -> Self {
+        // Clients compare this with the `X-Consul-Index` of an earlier response, to find the changed keys.
+        let index = store.key_index(record.name());
         Self {
             lock_index: 0,
             key: record.name(),
             flags: record.flags(),
             value: (!record.value().is_empty()).then(|| BASE64_STANDARD.encode(record.value())),
-            create_index: record.stamp(),
-            modify_index: record.stamp(),
+            create_index: index,
+            modify_index: index,
         }
     }
 }

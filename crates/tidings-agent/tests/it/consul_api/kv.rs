@@ -381,3 +381,19 @@ fn real_consul_clients_never_see_an_empty_configuration_while_agents_restart() {
     }
     assert!(history().lines().all(|line| line.contains("noop@internal")), "{}", history());
 }
+
+#[test]
+fn modify_index_shows_which_key_has_changed_since_an_index() {
+    let agent = Agent::start("a", &KV_FLAGS);
+    for key in ["app/a", "app/b", "app/c"] {
+        assert_eq!(kv_status(&agent, "PUT", key), 200);
+    }
+    let index_now = || kv_header(&agent, "app/?recurse", "x-consul-index").parse::<u64>().unwrap();
+    let earlier_index = index_now();
+    assert_eq!(consul_request(&agent, "PUT", "kv/app/b", &json!(2)).status, 200);
+    let mut entries = consul_get(&agent, &format!("kv/app/?recurse&index={earlier_index}"));
+    let entries = entries.as_array_mut().unwrap();
+    entries.retain(|entry| entry["ModifyIndex"].as_u64().unwrap() > earlier_index);
+    let changed: Vec<_> = entries.iter().map(|entry| (&entry["Key"], &entry["ModifyIndex"])).collect();
+    assert_eq!(changed, [(&json!("app/b"), &json!(index_now()))]);
+}

@@ -133,12 +133,8 @@ impl ConsulApi {
         }
         if request.index > 0 {
             let watched_scope = indexed_scope(&scope, &read.store);
-            // A client may send a key's `ModifyIndex`, which is its stamp, in place of the index.
-            let has_current_stamp = matches!(&watched_scope, SharedScope::Key(name) if read.store.stamp(name) == Some(request.index));
-            let known_index =
-                if has_current_stamp { watched_scope.index(&read.store) } else { request.index };
             drop(read);
-            self.app_state.wait_for_shared_change(&watched_scope, known_index, request.wait).await?;
+            self.app_state.wait_for_shared_change(&watched_scope, request.index, request.wait).await?;
             read = self.read_unless_lost().await?;
         }
         let SharedRead { store, warning } = read;

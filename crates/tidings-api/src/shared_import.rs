@@ -4,6 +4,8 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::num::NonZeroUsize;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use tidings::internal::shared::{PackedKeys, SharedStore};
@@ -37,15 +39,25 @@ pub enum ImportError {
     EmptyPrefix,
 }
 
-/// An item of `consul kv export`. Exactly these fields are required, because the plain values in a similar list
-/// could pass for base64.
+/// An item of `consul kv export`. Other fields are refused, because the plain values in a similar list could pass for
+/// base64.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ConsulEntry {
+struct ConsulFields {
     key: String,
-    flags: u64,
+    flags: Option<u64>,
     value: String,
+    namespace: Option<String>,
+    partition: Option<String>,
 }
+
+/// The key that [`ConsulFields`] describe.
+#[derive(Deserialize)]
+#[serde(try_from = "ConsulFields")]
+struct ConsulEntry(ImportedKeyBody);
+
+/// The length up to which a value without `flags` is suspected of being plain text.
+const MAX_PLAIN_WORD_BYTES: usize = 32;
 
 /// Collects the keys one at a time, so that memory stays within the limits of a store.
 #[derive(Default)]
@@ -182,9 +194,43 @@ impl<'de, T: Deserialize<'de> + Into<ImportedKeyBody>> Visitor<'de> for KeyList<
     }
 }
 
+impl TryFrom<ConsulFields> for ConsulEntry {
+    type Error = String;
+
+    fn try_from(
+        ConsulFields { key, flags, value, namespace, partition }: ConsulFields,
+    ) -> Result<Self, String> {
+        for (field, name) in [("namespace", namespace), ("partition", partition)] {
+            if name.is_some_and(|name| !name.is_empty() && !name.eq_ignore_ascii_case("default")) {
+                return Err(format!(
+                    "only the {field} `default` can be imported: remove `{field}` from the key"
+                ));
+            }
+        }
+        if flags.is_none() && is_plain_word(&value) {
+            return Err(
+                "a value may be plain text instead of base64: encode it, or give the key `flags`".to_owned()
+            );
+        }
+        Ok(Self(ImportedKeyBody {
+            key,
+            value_base64: Some(value),
+            flags: flags.unwrap_or(0),
+            ..ImportedKeyBody::default()
+        }))
+    }
+}
+
+/// Returns whether `value` is a short word or number, such as `true` or `8080`, that base64 would turn into noise.
+fn is_plain_word(value: &str) -> bool {
+    value.len() <= MAX_PLAIN_WORD_BYTES
+        && value.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
+}
+
 impl From<ConsulEntry> for ImportedKeyBody {
-    fn from(ConsulEntry { key, flags, value }: ConsulEntry) -> Self {
-        Self { key, value_base64: Some(value), flags, ..Self::default() }
+    fn from(entry: ConsulEntry) -> Self {
+        entry.0
     }
 }
 

@@ -179,3 +179,24 @@ fn error_repeats_nothing_of_a_misplaced_string() {
         assert!(body.contains(reason) && !body.contains("hunter2"), "{}", &body[..200]);
     }
 }
+
+#[test]
+fn consul_export_may_lack_flags_and_name_the_default_namespace() {
+    let agent = Agent::start("ann", &[]);
+    let entries = json!([
+        {"key": "a", "value": "Z3JlZW4="},
+        {"key": "b", "value": "/wA="},
+        {"key": "c", "flags": 7, "value": "cmVk", "namespace": "default", "partition": "default"},
+    ]);
+    assert_eq!(import(&agent, &entries.to_string(), &[]).exit_code, Some(0));
+    assert_eq!(agent.run_cli_ok(&["shared", "get", "a"]).trim(), "green");
+    assert_eq!(agent.get_json("/v1/shared/b")["value_base64"], "/wA=");
+    assert_eq!(agent.get_json("/v1/shared/c")["flags"], 7);
+    for (entry, reason) in [
+        (json!({"key": "d", "value": "", "namespace": "team"}), "only the namespace `default`"),
+        (json!({"key": "d", "value": "true"}), "plain text instead of base64"),
+    ] {
+        let output = import(&agent, &json!([entry]).to_string(), &[]);
+        assert!(output.exit_code != Some(0) && output.stderr.contains(reason), "{}", output.stderr);
+    }
+}

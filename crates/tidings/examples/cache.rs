@@ -5,11 +5,11 @@
 
 use std::collections::HashSet;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidings::Node;
-use tidings::routing::Ring;
-use tidings::services::{LiveService, Registration};
+use tidings::services::{Label, Registration, Services};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -34,12 +34,16 @@ async fn start_cache_server(name: &str, seeds: &[String]) -> Result<Node, Box<dy
     Ok(builder.start().await?)
 }
 
-/// Fetches the value of `key` from the server that the ring assigns the key to.
-async fn fetch_value(caches: &LiveService, key: &str) -> Result<String, Box<dyn Error>> {
-    // A busy client would keep the ring until `caches.changed()` returns.
-    let ring = Ring::from_instances(&*caches.instances());
-    let owner = *ring.owners(key, 1).first().ok_or("no cache is live")?;
-    let mut server = TcpStream::connect(owner.address).await?;
+/// Returns the server that the ring assigns `key` to. A node that is cut off keeps its last mapping.
+async fn find_server(services: &mut Services, key: &str) -> Result<SocketAddr, Box<dyn Error>> {
+    // A busy client would keep the ring until `services.changed()` returns.
+    let ring = services.directory().await?.ring(&Label::new("cache")?, |_| true)?;
+    Ok(ring.owners(key, 1).first().ok_or("no cache is live")?.address)
+}
+
+/// Fetches the value of `key` from its server.
+async fn fetch_value(services: &mut Services, key: &str) -> Result<String, Box<dyn Error>> {
+    let mut server = TcpStream::connect(find_server(services, key).await?).await?;
     server.write_all(key.as_bytes()).await?;
     server.shutdown().await?;
     let mut value = String::new();
@@ -53,16 +57,44 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let seeds = [first.address().to_string()];
     let _second = start_cache_server("cache-2", &seeds).await?;
     let third = start_cache_server("cache-3", &seeds).await?;
+    let mut services = first.services().await?;
     let mut caches = first.live_service("cache").await?;
     caches.wait_for(|instances| instances.len() == 3).await?;
     for key in ["red", "green", "blue", "red", "green", "blue"] {
-        println!("{key}: {}", fetch_value(&caches, key).await?);
+        println!("{key}: {}", fetch_value(&mut services, key).await?);
     }
     // Only the keys of the departing server move to other servers.
     third.leave().await?;
     caches.wait_for(|instances| instances.len() == 2).await?;
     for key in ["red", "green", "blue"] {
-        println!("{key}: {}", fetch_value(&caches, key).await?);
+        println!("{key}: {}", fetch_value(&mut services, key).await?);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidings::testing::Network;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn server_that_is_cut_off_keeps_its_mapping() {
+        let network = Network::new();
+        let mut nodes = Vec::new();
+        for name in ["a", "b", "c"] {
+            let builder = Node::builder(name).network(&network).seeds(["a"]);
+            nodes.push(builder.register("cache", "1", Registration::new(80)).start().await.unwrap());
+        }
+        let mut services = nodes[0].services().await.unwrap();
+        for _ in 0..2 {
+            tokio::time::sleep(Duration::from_secs(30)).await;
+            let mut servers = HashSet::new();
+            for key in 0..50 {
+                servers.insert(find_server(&mut services, &key.to_string()).await.unwrap());
+            }
+            assert_eq!(servers.len(), 3);
+            network.cut(["a"], ["b", "c"]);
+        }
+    }
 }

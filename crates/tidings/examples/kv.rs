@@ -11,8 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::extract::{Path, State};
 use axum::{Router, body::Bytes, http::StatusCode, routing::get};
 use tidings::Node;
-use tidings::routing::Ring;
-use tidings::services::{Registration, Services};
+use tidings::services::{Label, Registration, Services};
 use tokio::task::JoinSet;
 
 struct Store {
@@ -26,10 +25,12 @@ impl Store {
     /// Sends a request to all owners of `key` in parallel. Each owner stores `copy` as its replica, or
     /// returns its current replica if `copy` is `None`.
     async fn send_to_owners(&self, key: &str, copy: Option<Vec<u8>>) -> JoinSet<Option<Vec<u8>>> {
-        let instances = self.services.lock().await.current().await.unwrap_or_default();
-        let ring =
-            Ring::from_instances(instances.iter().filter(|instance| instance.service.as_str() == "kv"));
+        let directory = self.services.lock().await.directory().await.unwrap_or_default();
         let mut requests = JoinSet::new();
+        // This ring keeps its mapping while the node is cut off, so that the node cannot form a quorum alone.
+        let Ok(ring) = directory.ring(&Label::new("kv").expect("it is a label"), |_| true) else {
+            return requests;
+        };
         for owner in ring.owners(key, 3) {
             let url = format!("http://{}/copies/{key}", owner.address);
             let client = self.client.clone();

@@ -54,6 +54,8 @@ pub struct AccessControl {
 /// The paths of the liveness and readiness probes. These paths need no token, because supervisors have no
 /// token and the responses reveal only whether the agent is healthy.
 const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
+/// Consul's status routes, which its clients request without their token. They reveal only the agent's address.
+const CONSUL_STATUS_PATHS: [&str; 2] = ["/v1/status/leader", "/v1/status/peers"];
 
 impl ConnectionKind {
     /// Classifies a connection without TLS by the address of its `peer`.
@@ -100,7 +102,9 @@ impl AccessControl {
     ) -> Result<(), Problem> {
         let needs_token = match self.token_scope {
             TokenScope::Writes => !method.is_safe(),
-            TokenScope::All => !is_token_exempt(path),
+            TokenScope::All => {
+                !(is_token_exempt(path) || method.is_safe() && CONSUL_STATUS_PATHS.contains(&path))
+            }
             TokenScope::None => false,
         };
         if !self.has_tokens() || connection_kind == ConnectionKind::UnixSocket || !needs_token {

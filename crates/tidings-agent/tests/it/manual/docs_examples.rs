@@ -258,6 +258,8 @@ fn commands_for_example(
         }
         "toml" if text.contains("[[step]]") => ("scenario.toml", "tidings sim run scenario.toml", ""),
         "toml" => ("tidings.toml", "tidings config show --config tidings.toml --data-dir off", ""),
+        // `consul_api/spring.rs` runs Spring with these settings.
+        "properties" => return Vec::new(),
         "yaml" => ("prometheus.yaml", "promtool check config --syntax-only prometheus.yaml", ""),
         "json" => ("example.json", "python3 -m json.tool example.json", ""),
         // JavaScript examples need a browser, so only their syntax is checked.
@@ -365,9 +367,15 @@ fn page_and_special_case_lists_are_up_to_date() {
     for page in doc_example_parser::all_doc_page_paths() {
         let mut page_examples = doc_example_parser::parse_examples(&doc_example_parser::read_page(&page));
         page_examples.retain(|example| !doc_example_parser::is_rust(&example.language));
-        // The Python package's tests and `.ci/containers` run the examples of their pages.
+        // `recipes.rs`, the Python package's tests and `.ci/containers` run the examples of their pages.
         let is_tested = TESTED_PAGES.contains(&&*page)
-            || [crate::manual::recipes::PAGE, "docs/python.md", "docs/containers.md"].contains(&&*page);
+            || [
+                crate::manual::recipes::PAGE,
+                "docs/consul-migration.md",
+                "docs/python.md",
+                "docs/containers.md",
+            ]
+            .contains(&&*page);
         assert_eq!(is_tested, !page_examples.is_empty(), "{page}");
         examples.extend(page_examples);
     }

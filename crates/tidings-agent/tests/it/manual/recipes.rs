@@ -195,6 +195,58 @@ fn rolling_upgrade_fails_no_request() {
     cluster.assert_fails("api-1", &upgrade, "no other machine");
 }
 
+/// Starts a server on each machine, and Traefik on api-1 as the manual says. The agents serve Consul's API.
+#[cfg(feature = "consul")]
+fn start_behind_traefik(test_name: &str) -> Cluster {
+    // The server is down for a while, which is when a proxy with an old list fails.
+    const DEPLOY: &str = "#!/bin/bash
+        if [ -e web.pid ]; then kill $(cat web.pid); while curl -s 127.0.0.1:8080; do :; done; sleep 1; fi
+        mkdir -p site; touch site/health; echo $VERSION >site/version
+        python3 -m http.server --directory site 8080 >web.log 2>&1 & echo $! >web.pid";
+    let mut cluster = Cluster::start_after(test_name, "export TIDINGS_CONSUL=127.0.0.1:8501");
+    cluster.install("deploy-web", DEPLOY);
+    cluster.run_everywhere("VERSION=0 ./deploy-web; until curl 127.0.0.1:8080; do :; done");
+    cluster.run_everywhere(&cluster.documented("tidings service register web"));
+    cluster.run_everywhere("tidings wait --service web=3");
+    let examples = parse_examples(&read_page("docs/consul-migration.md"));
+    let settings =
+        examples.iter().find(|example| example.text.contains("# traefik.yaml")).expect("the settings");
+    cluster.install("traefik.yaml", &settings.text);
+    let other_settings =
+        "global: {checkNewVersion: false}\nentryPoints: {web: {address: \":8000\"}}\nlog: {level: ERROR}";
+    cluster.run("api-1", &format!("echo '{other_settings}' >>traefik.yaml; traefik >traefik.log 2>&1 &"));
+    cluster.wait_for_output("api-1", "curl -fsH 'Host: web' api-1:8000/version", "0");
+    cluster
+}
+
+#[test]
+#[cfg(feature = "consul")]
+#[ignore = "needs root, jq and traefik"]
+fn real_consul_client_traefik_fails_no_request_in_three_rolling_upgrades() {
+    const START_CLIENT: &str = "until [ -e stop ]; do curl -fsSH 'Host: web' api-1:8000/version; sleep 0.01; done >replies 2>&1 & client=$!";
+    let mut cluster = start_behind_traefik("traefik");
+    cluster.run("api-1", START_CLIENT);
+    for version in 1..=3 {
+        cluster.run_everywhere(&format!("VERSION={version} {}", cluster.documented("./upgrade.sh")));
+    }
+    assert_eq!(cluster.run("api-1", "touch stop; wait $client; sort -u replies"), "0\n1\n2\n3");
+    println!("{} requests", cluster.run("api-1", "wc -l <replies"));
+}
+
+#[test]
+#[cfg(feature = "consul")]
+#[ignore = "needs root and traefik"]
+fn real_consul_client_traefik_keeps_its_routes_when_its_agent_begins_to_require_a_token() {
+    let mut cluster = start_behind_traefik("token");
+    cluster.run(
+        "api-1",
+        &format!("{KILL_AGENT}; openssl rand -hex 32 >token; export TIDINGS_API_TOKEN_FILE=token"),
+    );
+    cluster.start_agent("api-1");
+    cluster.run("api-1", "until [ $(grep -c 403 traefik.log) -ge 3 ]; do sleep 0.1; done");
+    assert_eq!(cluster.run("api-1", "curl -fsSH 'Host: web' 'api-1:8000/version?[1-9]' | sort -u"), "0");
+}
+
 /// Starts a web server on each of the `hosts`, and `HAProxy` on api-1. The servers outlive their registrations.
 fn start_behind_haproxy(test_name: &str, hosts: &[&str]) -> Cluster {
     let mut cluster = Cluster::start(test_name);

@@ -69,6 +69,7 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     let connection_kind = request.extensions().get().copied().unwrap_or(ConnectionKind::PlaintextRemote);
+    let lists_services = request.uri().path() == "/v1/catalog/services";
     let result = async {
         auth::check_host_and_origin_with_aliases(
             &request,
@@ -81,9 +82,19 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         let plain_http_refusal = is_remote_plain_http.then_some(remote_plain_http_problem as fn() -> Problem);
         run_while_authorized(&state, connection_kind, plain_http_refusal, request, next).await
     };
-    let mut response = result.await.unwrap_or_else(plain_text_error_response);
+    let mut response = result.await.unwrap_or_else(|problem| {
+        let may_be_spring = lists_services && problem.kind() == ProblemKind::MissingToken;
+        plain_text_error_response(if may_be_spring { anonymous_catalog_problem() } else { problem })
+    });
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+/// Consul would answer with an empty list, after which Traefik drops all its routes.
+fn anonymous_catalog_problem() -> Problem {
+    let fix = "send a token in the header `X-Consul-Token`; Spring's health indicator cannot, so set \
+               spring.cloud.consul.health-indicator.include-services-query=false";
+    Problem::new(ProblemKind::MissingToken, "this agent requires an API token", fix)
 }
 
 fn remote_plain_http_problem() -> Problem {

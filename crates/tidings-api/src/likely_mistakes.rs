@@ -17,6 +17,9 @@ const FULL_WIDTH_OFFSET: u32 = 0xfee0;
 /// The maximum length of a quoted JSON error, which may contain a whole value.
 const MAX_CAUSE_CHARS: usize = 200;
 
+/// The start of a `Tidings-Warning` header that describes a likely mistake in the request.
+pub const HINT_PREFIX: &str = "hint: ";
+
 /// Points to the shared key `name`, and to the subcommand of `tidings shared` that the user may have meant.
 pub fn describe_shared_namesake(name: &str, command: &str) -> String {
     let name = shell_quote(name);

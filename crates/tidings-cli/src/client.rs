@@ -30,6 +30,7 @@ use crate::output::OutputArgs;
 
 mod bearer_auth;
 mod endpoint;
+mod hints;
 mod short_hostnames;
 mod tcp;
 mod tls;
@@ -167,6 +168,15 @@ impl AgentClient {
         self.read_response(request.config().timeout_global(Some(self.timeout)).build().call())
     }
 
+    /// Like [`get`](Self::get), for a request that the user has not made, and whose hints would therefore mislead.
+    pub(crate) fn get_without_hints(&self, path: &str) -> Result<String, RequestError> {
+        let request = self.http_agent.get(self.url(path)).config().timeout_global(Some(self.timeout)).build();
+        self.read_response(request.call().map(|mut response| {
+            response.headers_mut().remove("tidings-warning");
+            response
+        }))
+    }
+
     /// Sends a conditional `GET path`. Returns the response body and its entity tag, or `None` if the tag
     /// still equals `known_etag`.
     pub(crate) fn get_if_changed(
@@ -275,6 +285,7 @@ impl AgentClient {
         if !response.status().is_success() {
             return Err(self.error_from_response(&mut response));
         }
+        hints::print_new(response.headers());
         Ok(BufReader::new(response.into_body().into_reader()))
     }
 
@@ -291,6 +302,7 @@ impl AgentClient {
         if !response.status().is_success() {
             return Err(self.error_from_response(&mut response));
         }
+        hints::print_new(response.headers());
         self.read_body(&mut response)
     }
 

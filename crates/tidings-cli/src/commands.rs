@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tidings_api::error::CliError;
+use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 
 use crate::client::{AgentClient, ClientArgs};
@@ -29,7 +30,7 @@ pub mod watch;
 pub mod why;
 
 pub(crate) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
-    let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let wait = parse_duration_arg(text)?;
     if wait > MAX_BLOCKING_WAIT {
         return Err("the maximum is 1h".to_owned());
     }

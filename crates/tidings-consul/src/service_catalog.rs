@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 
 use tidings_core::{Key, Value};
 use tidings_services::Registration;
+use tidings_services::machine::shares_loopback;
 
 pub use endpoints::ServiceEndpoint;
 pub(crate) use instance::{CatalogInstance, GossipedHealthCheckResult, MAINTENANCE_CHECK_TYPE};
@@ -154,6 +155,32 @@ impl Directory {
                 self.hosts.insert(name, node);
             }
         }
+        if self.node_list_index == self.latest_index {
+            self.reassess_loopback_instances(now_ms);
+        }
+    }
+
+    /// Returns whether the local node can use the loopback addresses of `node`. It cannot if either address is unknown.
+    fn shares_loopback_with(&self, node: &str) -> bool {
+        let hosts = self.hosts.get(&self.local_node).zip(self.hosts.get(node));
+        node == self.local_node
+            || hosts.is_some_and(|(local, owner)| shares_loopback(local.address, owner.address))
+    }
+
+    /// Parses the instances of those nodes again that have moved to or from this machine.
+    fn reassess_loopback_instances(&mut self, now_ms: u64) {
+        let mut outdated = Vec::new();
+        for (node, instances) in &self.instances {
+            let shares_loopback = self.shares_loopback_with(node);
+            for (key, stored) in
+                instances.iter().take_while(|(_, stored)| stored.shares_loopback != shares_loopback)
+            {
+                outdated.push((Arc::clone(node), key.clone(), stored.version, stored.value.clone()));
+            }
+        }
+        for (node, key, version, value) in outdated {
+            self.apply_write(&node, &key, version, Some(&value), now_ms);
+        }
     }
 
     /// Sets the nodes that are down only as far as this agent can tell while it is isolated. Call it after
@@ -182,9 +209,12 @@ impl Directory {
         if Registration::parse_key(key).is_none() {
             return;
         }
+        let shares_loopback = self.shares_loopback_with(node);
         let stored = self.instances.get_mut(node).and_then(|instances| instances.get_mut(key));
         let previous = match (stored, value) {
-            (Some(stored), Some(value)) if stored.value == *value => {
+            (Some(stored), Some(value))
+                if stored.value == *value && stored.shares_loopback == shares_loopback =>
+            {
                 stored.version = version;
                 stored.value = value.clone();
                 return;
@@ -192,7 +222,8 @@ impl Directory {
             (stored, _) => stored.map(|stored| stored.parse(key)),
         };
         let index = self.next_index(now_ms);
-        let mut instance = value.and_then(|value| CatalogInstance::from_key_value(key, value));
+        let mut instance =
+            value.and_then(|value| CatalogInstance::from_key_value(key, value, shares_loopback));
         if let Some(instance) = &mut instance {
             instance.assign_indexes(previous.as_ref(), index);
         }
@@ -223,8 +254,10 @@ impl Directory {
     }
 
     fn insert_instance(&mut self, id: InstanceId, version: u64, value: &Value, instance: &CatalogInstance) {
+        let shares_loopback = self.shares_loopback_with(&id.node);
         let service = self.services.entry(lowercase_service_name(&instance.service.name).into());
-        let stored = StoredInstance::new(version, value.clone(), Arc::clone(service.key()), instance);
+        let stored =
+            StoredInstance::new(version, value.clone(), shares_loopback, Arc::clone(service.key()), instance);
         service.or_default().instance_ids.insert(id.clone());
         if *id.node == self.local_node {
             self.local_keys_by_id.entry(instance.service.id.clone()).or_default().insert(id.key.clone());

@@ -160,8 +160,13 @@ impl DnsServer {
     /// truncated response instead.
     async fn answer_udp_query(&self, query: &[u8], metadata: &RecvMeta, max_bytes: u16, udp: &DnsUdpSocket) {
         for max_bytes in [max_bytes, udp_response_limits::MAX_REMOTE_RESPONSE_BYTES] {
-            let Some(response) =
-                self.build_response(query, DnsTransport::Udp { max_response_bytes: max_bytes }).await
+            let Some(response) = self
+                .build_response(
+                    query,
+                    metadata.addr.ip(),
+                    DnsTransport::Udp { max_response_bytes: max_bytes },
+                )
+                .await
             else {
                 return;
             };
@@ -209,12 +214,15 @@ impl DnsServer {
         mut stream: TcpStream,
         permit: &Arc<ConnectionPermit>,
     ) -> io::Result<()> {
+        let client = stream.peer_addr()?.ip();
         loop {
             let len = timeout(TCP_IDLE_TIMEOUT, stream.read_u16()).await??;
             let mut query = vec![0; usize::from(len)];
             timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
             let active_request = permit.begin_request();
-            let Some(response) = self.build_response(&query, DnsTransport::Tcp).await else { return Ok(()) };
+            let Some(response) = self.build_response(&query, client, DnsTransport::Tcp).await else {
+                return Ok(());
+            };
             // A client that does not read its response counts as idle.
             drop(active_request);
             let len = u16::try_from(response.len()).map_err(io::Error::other)?;

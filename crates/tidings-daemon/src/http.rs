@@ -49,6 +49,7 @@ pub fn serve(
 /// Builds the router of the agent's API, merged with `extra_routes`. The same access control applies to both.
 pub fn router(extra_routes: Router<Arc<AppState>>, state: Arc<AppState>) -> Router {
     routes::table::router(state.is_ui_enabled)
+        .layer(from_fn_with_state(Arc::clone(&state), middleware::hints::apply))
         .layer(from_fn_with_state(Arc::clone(&state), middleware::completeness::apply))
         .layer(from_fn_with_state(Arc::clone(&state), routes::query_rules::apply))
         .merge(extra_routes)

@@ -12,7 +12,7 @@ use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
 use crate::registration::Registration;
 use crate::service_entry::{Contribution, EMPTY_ENTRY, ServiceEntry, ServiceKey};
-use crate::service_instance::{Instance, OwnerStatus};
+use crate::service_instance::{Instance, OwnerStatus, local_ip};
 
 /// The entries of all services. Clones share the entries.
 #[derive(Debug, Clone, Default)]
@@ -33,10 +33,11 @@ impl PartialEq for InstanceIndex {
 impl InstanceIndex {
     pub(crate) fn new(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> Self {
         let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
+        let local_ip = local_ip(nodes.iter().map(|state| &state.member));
         let mut contributions = BTreeMap::<Label, Vec<Contribution>>::new();
         let mut index = Self::default();
         for NodeState { member, entries, .. } in nodes {
-            let status = OwnerStatus::new(member, unresponsive, &displaced);
+            let status = OwnerStatus::new(member, unresponsive, &displaced, local_ip);
             let keys: Vec<_> = entries
                 .iter()
                 .map(|(key, entry)| ServiceKey {

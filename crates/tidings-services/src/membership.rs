@@ -9,7 +9,7 @@ use crate::address_reuse::displaced_nodes;
 use crate::isolation::Isolation;
 use crate::node_description::NodeDescription;
 use crate::rendezvous_ring::{Ring, node_spec};
-use crate::service_instance::{OwnerStatus, is_responsive};
+use crate::service_instance::{OwnerStatus, is_responsive, local_ip};
 use crate::zone_routing::CallersPerZone;
 
 /// The number of peers that must fall silent together before the local network is the more likely cause.
@@ -103,6 +103,7 @@ impl Membership {
             LookupState::LastPeerLost
         };
         let displaced = displaced_nodes(members.clone(), unresponsive);
+        let local_ip = local_ip(members.clone());
         let mut membership = Self { state, has_joined, ..Self::default() };
         for member in members {
             let description = descriptions.get(&member.name);
@@ -118,7 +119,7 @@ impl Membership {
                 is_lost_in_isolation: is_lost && !is_displaced,
                 zone: description.and_then(|description| description.zone.clone()),
                 weight: description.and_then(|description| description.weight),
-                owner: OwnerStatus::new(member, unresponsive, &displaced),
+                owner: OwnerStatus::new(member, unresponsive, &displaced, local_ip),
             };
             if status.is_responsive {
                 membership.live_node_count += 1;

@@ -41,6 +41,7 @@ pub struct Directory {
 /// | is failing or in maintenance | no | no | yes | yes |
 /// | belongs to a node that has left | no | no | no | yes |
 /// | is at an address that another node has taken over | no | no | no | yes |
+/// | is at a loopback address of another machine | no | no | no | yes |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ClientKind {
@@ -333,7 +334,11 @@ impl Directory {
             match client_kind {
                 ClientKind::Caller => is_best,
                 ClientKind::Balancer => is_best || confidence == Confidence::PresumedLive,
-                ClientKind::Monitor => !instance.is_node_address_reused && !self.has_left(&instance.node),
+                ClientKind::Monitor => {
+                    !instance.is_node_address_reused
+                        && !instance.is_on_remote_loopback
+                        && !self.has_left(&instance.node)
+                }
                 ClientKind::Reader => true,
             }
         });

@@ -14,6 +14,7 @@ use tidings_core::{Key, Member, MemberState, NodeName, NodeState, UnresponsiveNo
 
 use crate::address_reuse::displaced_nodes;
 use crate::dns_label::Label;
+use crate::machine::{REMOTE_LOOPBACK_REASON, shares_loopback};
 use crate::registration::{Health, Registration, load_key};
 
 /// A running copy of a service, with its health and liveness as seen by the local node.
@@ -58,6 +59,8 @@ pub struct Instance {
     /// Whether another node has taken over the address of the instance's node, so that requests would reach a
     /// different service.
     pub(crate) is_node_address_reused: bool,
+    /// Whether the address is on another machine's loopback interface, so that requests would reach this machine.
+    pub(crate) is_on_remote_loopback: bool,
     /// Whether the instance's own node has marked it as doubtful, whatever the local node thinks of that node.
     pub(crate) is_doubted_by_owner: bool,
 }
@@ -118,6 +121,7 @@ impl Instance {
             load: None,
             checked: None,
             is_node_address_reused: false,
+            is_on_remote_loopback: false,
             is_doubted_by_owner: false,
         }
     }
@@ -202,6 +206,12 @@ pub(crate) struct OwnerStatus {
     is_rejected: bool,
     is_stale: bool,
     is_displaced: bool,
+    shares_loopback: bool,
+}
+
+/// Returns the IP address that the local node advertises, if it is among `members`.
+pub(crate) fn local_ip<'a>(mut members: impl Iterator<Item = &'a Member>) -> Option<IpAddr> {
+    members.find(|member| member.is_self).map(|member| member.address.ip())
 }
 
 impl OwnerStatus {
@@ -209,6 +219,7 @@ impl OwnerStatus {
         member: &Member,
         unresponsive: &UnresponsiveNodes,
         displaced: &BTreeSet<&NodeName>,
+        local_ip: Option<IpAddr>,
     ) -> Self {
         Self {
             ip: member.address.ip(),
@@ -217,6 +228,7 @@ impl OwnerStatus {
             is_rejected: unresponsive.rejected.binary_search(&member.name).is_ok(),
             is_stale: unresponsive.is_stale(&member.name),
             is_displaced: displaced.contains(&member.name),
+            shares_loopback: local_ip.is_none_or(|local_ip| shares_loopback(local_ip, member.address.ip())),
         }
     }
 
@@ -233,9 +245,10 @@ impl OwnerStatus {
 #[must_use]
 pub fn collect_instances(nodes: &[NodeState], unresponsive: &UnresponsiveNodes) -> Vec<Instance> {
     let displaced = displaced_nodes(nodes.iter().map(|state| &state.member), unresponsive);
+    let local_ip = local_ip(nodes.iter().map(|state| &state.member));
     let mut instances = Vec::new();
     for state in nodes {
-        let owner = OwnerStatus::new(&state.member, unresponsive, &displaced);
+        let owner = OwnerStatus::new(&state.member, unresponsive, &displaced, local_ip);
         for (key, entry) in &state.entries {
             let read_load = |load_key: &Key| {
                 state.entries.get(load_key).and_then(|entry| Load::from_value(&entry.value, entry.version))
@@ -324,6 +337,7 @@ pub(crate) fn parse_instance(
         load,
         checked,
         is_node_address_reused: false,
+        is_on_remote_loopback: false,
         is_doubted_by_owner: doubtful,
     };
     if owner.is_displaced && ip == owner.ip {
@@ -333,6 +347,12 @@ pub(crate) fn parse_instance(
         if !owner.has_left {
             instance.reason = Some("another node has taken over its node's address".to_owned());
         }
+    }
+    if !owner.shares_loopback && ip.to_canonical().is_loopback() {
+        instance.is_live = false;
+        instance.is_doubtful = false;
+        instance.is_on_remote_loopback = true;
+        instance.reason.get_or_insert_with(|| REMOTE_LOOPBACK_REASON.to_owned());
     }
     Some(instance)
 }

@@ -89,6 +89,8 @@ pub struct Builder {
     expects_other_nodes: bool,
     data_dir: Option<PathBuf>,
     is_memory_chosen: bool,
+    /// Whether the node's instances end with its process, unlike those of an agent.
+    serves_own_instances: bool,
     remembers_peers: bool,
     has_shared_keys: bool,
     are_seeds_hosts: bool,
@@ -136,6 +138,7 @@ impl Builder {
             expects_other_nodes: false,
             data_dir: None,
             is_memory_chosen: false,
+            serves_own_instances: true,
             remembers_peers: true,
             has_shared_keys: false,
             are_seeds_hosts: false,

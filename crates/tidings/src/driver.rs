@@ -78,6 +78,8 @@ pub(crate) struct Driver {
     pub(crate) encryptor: Option<Encryptor>,
     /// The metadata that this node publishes about itself, such as its API address and key fingerprints.
     pub(crate) own_description: NodeDescription,
+    /// Whether this node's instances run in its own process, unlike those of an agent.
+    serves_own_instances: bool,
     pub(crate) keyring_save_task: Option<JoinHandle<io::Result<()>>>,
     /// The record of the encryption keys in the data directory. Only blocking threads use it.
     pub(crate) installation: Option<Arc<Installation>>,
@@ -185,6 +187,7 @@ impl Driver {
             codec,
             encryptor: None,
             own_description: NodeDescription::default(),
+            serves_own_instances: false,
             keyring_save_task: None,
             installation: None,
             saved_key_fingerprints_by_node: BTreeMap::new(),
@@ -247,6 +250,11 @@ impl Driver {
 
     pub(crate) fn with_previous_run(mut self, has_run_before: bool) -> Self {
         self.stats.has_run_before = has_run_before;
+        self
+    }
+
+    pub(crate) fn with_own_instances(mut self, serves_own_instances: bool) -> Self {
+        self.serves_own_instances = serves_own_instances;
         self
     }
 

@@ -11,7 +11,7 @@ mod write_state;
 
 mod read_state;
 
-mod change_watchers;
+pub(crate) mod change_watchers;
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;

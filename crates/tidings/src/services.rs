@@ -24,6 +24,7 @@ pub(crate) mod lookup_changes;
 mod maintenance;
 pub(crate) mod maintenance_mask;
 mod maintenance_sync;
+pub(crate) mod restart_marker;
 pub(crate) mod shared_directory;
 
 use std::sync::Arc;

@@ -10,6 +10,7 @@ mod errors;
 mod exec_handlers;
 mod exit_codes;
 mod habits;
+mod hints;
 mod ignored_input;
 mod input_limits;
 mod ordinary_input;

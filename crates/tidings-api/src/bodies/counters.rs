@@ -11,6 +11,9 @@ pub struct CounterBody {
     pub value: u64,
     /// The time until the counter expires.
     pub expires_in_ms: u64,
+    /// A likely mistake in the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The result of clearing a counter.
@@ -19,4 +22,7 @@ pub struct ClearedCounterBody {
     pub key: String,
     /// The counter's value before it was cleared.
     pub previous_value: u64,
+    /// A likely mistake in the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }

@@ -6,8 +6,8 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use tidings_api::bodies::counters::{ClearedCounterBody, CounterBody};
 use tidings_api::error::{CliError, ExitKind};
+use tidings_api::likely_mistakes::parse_duration_arg;
 use tidings_api::text_format::{escape_for_terminal, format_duration};
-use tidings_api::user_input::parse_duration;
 
 use crate::client::{ClientArgs, RequestError, percent_encode};
 use crate::commands::new_client;
@@ -19,7 +19,7 @@ pub enum CounterCommand {
     /// Add to a counter, and print its new value
     Increment {
         /// How long a new counter lasts, for example 60s. Further increments do not extend that time
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         ttl: Duration,
         /// The number to add. A negative number refunds, down to zero
         #[arg(long, value_name = "NUMBER", default_value = "1", allow_negative_numbers = true)]
@@ -61,7 +61,7 @@ pub fn run(command: &CounterCommand) -> Result<(), CliError> {
         CounterCommand::Get(_) => print_counter(format, &client.get(&path).map_err(explain_error)?),
         CounterCommand::Clear(_) => {
             let body = client.delete(&path, None).map_err(explain_error)?;
-            output::print_object(format, &body, |ClearedCounterBody { key, previous_value }| {
+            output::print_object(format, &body, |ClearedCounterBody { key, previous_value, .. }| {
                 let key = escape_for_terminal(&key);
                 Ok(match previous_value {
                     0 => format!("{key} was already at 0"),
@@ -73,7 +73,7 @@ pub fn run(command: &CounterCommand) -> Result<(), CliError> {
 }
 
 fn print_counter(format: OutputFormat, body: &str) -> Result<(), CliError> {
-    output::print_object(format, body, |CounterBody { key, value, expires_in_ms }| {
+    output::print_object(format, body, |CounterBody { key, value, expires_in_ms, .. }| {
         if format != OutputFormat::Wide {
             return Ok(value.to_string());
         }

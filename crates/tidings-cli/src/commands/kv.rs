@@ -85,8 +85,9 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
     if let (Some(prefix), None) = (prefix, node) {
         search::warn_if_key_names_node(&client, "state", prefix);
     }
-    let path = format!("/v1/kv?live={}&prefix={}", args.live, percent_encode(prefix.unwrap_or_default()));
-    let mut body = match node {
+    let filter = if args.key.is_some() { "key" } else { "prefix" };
+    let path = format!("/v1/kv?live={}&{filter}={}", args.live, percent_encode(prefix.unwrap_or_default()));
+    let body = match node {
         Some(node) => {
             let response = client.request_resolving_short_name(node, |node| {
                 client.get(&format!("{path}&owner={}", percent_encode(node)))
@@ -101,18 +102,6 @@ pub fn run_state(args: &StateArgs) -> Result<(), CliError> {
             client.get(&format!("{path}&partial={is_for_person}"))?
         }
     };
-    if let Some(key) = &args.key {
-        body = search::retain_key(&body, key)?;
-    }
-    if let Some(prefix) = prefix
-        && output::parse_response::<Vec<NodeStateBody>>(&body)?.iter().all(|node| node.entries.is_empty())
-        && let Some(hint) = match &args.key {
-            Some(key) => search::shared_key_hint(&client, key, "get"),
-            None => search::empty_prefix_hint(&client, prefix, "list"),
-        }
-    {
-        print_warning(&hint);
-    }
     output::print_list(format, &body, |mut nodes: Vec<NodeStateBody>| {
         if prefix.is_some() {
             nodes.retain(|node| !node.entries.is_empty());

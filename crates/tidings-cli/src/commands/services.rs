@@ -74,11 +74,11 @@ pub struct RegisterArgs {
     #[arg(value_parser = parse_service_label)]
     name: String,
     /// The address at which clients reach the instance, for example 10.0.0.7:8080. Give only the port (:8080)
-    /// to use this node's IP address
+    /// to use this node's IP address, if you run the command on the agent's machine
     #[arg(long, value_name = "[HOST]:PORT")]
     address: String,
     /// An ID that distinguishes this instance from the service's other instances on this node. Defaults to
-    /// the port number
+    /// the port number, unless a live instance on another host already has that ID
     #[arg(long, value_parser = parse_service_label)]
     id: Option<String>,
     /// A tag that lookups can filter by, for example version=2 or primary. Can be repeated
@@ -226,6 +226,7 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     insert_field("address", json!(args.address));
     insert_field("tags", json!(normalize_tags(&args.tag)?));
     for (name, value) in [
+        ("id", json!(args.id)),
         ("weight", json!(args.weight)),
         ("zone", json!(args.zone)),
         ("check", json!(args.check)),
@@ -239,18 +240,7 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
     }
     let body = Value::Object(body).to_string();
     let client = new_client(&args.client_args)?;
-    // The default ID is only the port, so instances at different IP addresses can collide by accident.
-    let previous = if args.id.is_none() { find_local_instance(&client, &args.name, &id) } else { None };
     let response = client.put(&instance_url_path(&args.name, &id), body.as_bytes(), None)?;
-    if let Some(previous) = previous
-        && previous.address != output::parse_response::<InstanceBody>(&response)?.address
-    {
-        print_warning(&format!(
-            "this replaces the instance at {}, which also had the ID {id}: to keep both, register each with its \
-             own --id",
-            format_instance_address(&previous)
-        ));
-    }
     output::print_object(args.client_args.output_args.output, &response, |instance: InstanceBody| {
         if let Some(warning) = &instance.warning {
             // The warning is best effort, because stderr may be closed.
@@ -258,12 +248,6 @@ fn run_register(args: &RegisterArgs) -> Result<(), CliError> {
         }
         Ok(describe_instance(&instance))
     })
-}
-
-/// Returns an instance of the agent's node. Errors are ignored, because this is only for a warning.
-fn find_local_instance(client: &AgentClient, name: &str, id: &str) -> Option<InstanceBody> {
-    let body = client.get(&format!("/v1/services/{}?node=@self", percent_encode(name))).ok()?;
-    serde_json::from_str::<Vec<InstanceBody>>(&body).ok()?.into_iter().find(|instance| instance.id == id)
 }
 
 /// Calls `action` with the client, the URL path and the output format for each instance that `selector`
@@ -540,7 +524,7 @@ fn describe_instance(instance: &InstanceBody) -> String {
         // Point this out, because without a check a broken instance stays in service.
         None if health == "passing" => {
             return format!(
-                "{subject} has no health check, so it receives traffic even if it is down; add a check with --check"
+                "{subject} has no health check, so it can receive traffic while it is broken; add a check with --check"
             );
         }
         None => "it has no health check".to_owned(),

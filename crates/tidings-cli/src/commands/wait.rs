@@ -19,6 +19,7 @@ use crate::commands::kv::search;
 use crate::output;
 use own_instances::OwnInstancesCondition;
 
+mod drain_hint;
 mod own_instances;
 
 /// The arguments of `tidings wait`.
@@ -175,7 +176,8 @@ pub fn run(args: &WaitArgs) -> Result<(), CliError> {
                 if all_met || is_timed_out {
                     let outcome =
                         WaitOutcome { met: all_met, after_ms: started_at.elapsed().as_millis(), conditions };
-                    return report_outcome(&outcome, args).inspect_err(|_| warn_of_shared_keys(args));
+                    return report_outcome(&outcome, args, &client)
+                        .inspect_err(|_| warn_of_shared_keys(args));
                 }
                 if should_report_progress && started_at.elapsed() >= PROGRESS_MESSAGE_DELAY {
                     // The message is best effort, because stderr may be closed.
@@ -362,7 +364,7 @@ fn describe_unmet_conditions(conditions: &[ConditionResult]) -> String {
         .join(" · ")
 }
 
-fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError> {
+fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs, client: &AgentClient) -> Result<(), CliError> {
     let WaitOutcome { met, after_ms, conditions } = outcome;
     if !args.client_args.output_args.output.is_human_readable() {
         output::print_line(&serde_json::to_string(outcome).expect("text and numbers are JSON"))?;
@@ -378,6 +380,7 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
     let lacks_service =
         !args.services.is_empty() && unmet.any(|condition| condition.asked.contains(" live instance"));
     let service_hint = if lacks_service { "check the instances with `tidings services`, " } else { "" };
+    let drain_hint = drain_hint::find(args, conditions, client).unwrap_or_default();
     let lacks_node = conditions.iter().any(|condition| condition.found.starts_with(UNKNOWN_OWNER));
     let owner_hint = if lacks_node && args.owner.is_none() {
         "--key takes the text before the first slash for a node, so add `--owner NODE` or `--owner @self` if that \
@@ -393,7 +396,7 @@ fn report_outcome(outcome: &WaitOutcome, args: &WaitArgs) -> Result<(), CliError
             describe_unmet_conditions(conditions)
         ),
         format!(
-            "{owner_hint}{service_hint}look for problems with `tidings status --api {}`, or increase --timeout",
+            "{drain_hint}{owner_hint}{service_hint}look for problems with `tidings status --api {}`, or increase --timeout",
             args.client_args.endpoint()
         ),
     ))

@@ -73,11 +73,6 @@ pub fn run(args: &WatchArgs) -> Result<(), CliError> {
     if owner.is_none() {
         search::warn_if_key_names_node(&client, "watch", prefix);
     }
-    if let Some(hint) = search::empty_prefix_hint(&client, prefix, "watch")
-        && search::has_owned_keys(&client, prefix, owner.as_deref()) == Some(false)
-    {
-        print_warning(&hint);
-    }
     let filter = KeyFilter { prefix: prefix.clone(), owner, only_changes: *changes };
     if let Some(command) = exec {
         return exec_handler::watch_keys(command, &client, &filter);

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_services::machine::REMOTE_LOOPBACK_REASON;
 use tidings_services::{Health, Registration};
 
 use super::json_cache::JsonCache;
@@ -81,8 +82,13 @@ impl CatalogInstance {
     /// registration.
     ///
     /// If a Consul client registered the instance, the registration's `consul` field reproduces it exactly.
-    /// Otherwise the native Tidings registration is translated to Consul's form.
-    pub(super) fn from_key_value(key: &str, value: &tidings_core::Value) -> Option<Self> {
+    /// Otherwise the native Tidings registration is translated to Consul's form. `shares_loopback` says whether the
+    /// local node can use the loopback addresses of the instance's node.
+    pub(super) fn from_key_value(
+        key: &str,
+        value: &tidings_core::Value,
+        shares_loopback: bool,
+    ) -> Option<Self> {
         let mut registration = Registration::from_value(value)?;
         let extra_fields = serde_json::from_slice::<ExtraFields>(value).ok()?;
         // Consul shows node maintenance as one check of the node, and leaves the instances as they are.
@@ -103,9 +109,27 @@ impl CatalogInstance {
                 indexes: ItemIndexes::default(),
             });
         }
+        if !shares_loopback && instance.is_on_loopback() {
+            instance.checks.push(GossipedHealthCheckResult {
+                id: format!("_service_loopback:{}", instance.service.id),
+                name: "Service Address".to_owned(),
+                status: Status::Critical,
+                output: REMOTE_LOOPBACK_REASON.to_owned(),
+                notes: String::new(),
+                kind: String::new(),
+                indexes: ItemIndexes::default(),
+            });
+        }
         instance.checks.sort_by_cached_key(|check| check.id.to_lowercase());
         instance.add_default_tagged_addresses();
         Some(instance)
+    }
+
+    /// Clients resolve a host name themselves, so it does not matter what the instance's agent resolves it to.
+    fn is_on_loopback(&self) -> bool {
+        let host = self.service.address.trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost")
+            || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
     }
 
     /// Lists the instance's IP address under the LAN and WAN tags of its address family, as Consul does.

@@ -22,6 +22,8 @@ pub(super) struct StoredInstance {
     /// The version of the write that stored `value`.
     pub(super) version: u64,
     pub(super) value: Value,
+    /// Whether the local node could use the owner's loopback addresses when `value` was parsed.
+    pub(super) shares_loopback: bool,
     /// The name of the instance's service, in lower case.
     pub(super) service: Arc<str>,
     /// The worst status of the instance's own checks.
@@ -34,11 +36,18 @@ pub(super) struct StoredInstance {
 
 impl StoredInstance {
     /// Stores `instance`, which was parsed from `value`.
-    pub(super) fn new(version: u64, value: Value, service: Arc<str>, instance: &CatalogInstance) -> Self {
+    pub(super) fn new(
+        version: u64,
+        value: Value,
+        shares_loopback: bool,
+        service: Arc<str>,
+        instance: &CatalogInstance,
+    ) -> Self {
         let check_indexes = instance.checks.iter().map(|check| check.indexes).collect();
         Self {
             version,
             value,
+            shares_loopback,
             service,
             status: instance.status(),
             indexes: instance.indexes,
@@ -48,8 +57,8 @@ impl StoredInstance {
     }
 
     pub(super) fn parse(&self, key: &Key) -> CatalogInstance {
-        let mut instance =
-            CatalogInstance::from_key_value(key, &self.value).expect("the value has been parsed before");
+        let mut instance = CatalogInstance::from_key_value(key, &self.value, self.shares_loopback)
+            .expect("the value has been parsed before");
         instance.indexes = self.indexes;
         for (check, indexes) in instance.checks.iter_mut().zip(&self.check_indexes) {
             check.indexes = *indexes;

@@ -135,6 +135,20 @@ impl Key {
         self.0.starts_with(Self::RESERVED_PREFIX)
     }
 
+    /// The prefix of the keys in which the library publishes its counters.
+    #[doc(hidden)]
+    pub const COUNTERS_PREFIX: &'static str = "_counters/";
+
+    /// Returns whether a reader of `prefix` sees the key `name`. The counters' pages are not the program's keys, so
+    /// only a prefix that names them selects them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_selected(name: &str, prefix: &str) -> bool {
+        name.starts_with(prefix)
+            && (!name.starts_with(Self::COUNTERS_PREFIX)
+                || prefix.starts_with(Self::COUNTERS_PREFIX.trim_end_matches('/')))
+    }
+
     /// The prefix of all [health keys](Self::is_health_key).
     pub(crate) const HEALTH_PREFIX: &'static str = "service/";
 

@@ -51,7 +51,12 @@ struct EdnsParams {
 impl DnsServer {
     /// Builds the encoded response to the DNS message in `bytes`. Returns `None` if the message is not a
     /// query.
-    pub(super) async fn build_response(&self, bytes: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
+    pub(super) async fn build_response(
+        &self,
+        bytes: &[u8],
+        client: IpAddr,
+        transport: DnsTransport,
+    ) -> Option<Vec<u8>> {
         let message = Message::from_octets(bytes).ok()?;
         if message.header().qr() {
             return None;
@@ -79,9 +84,10 @@ impl DnsServer {
             return error_response(Rcode::REFUSED);
         }
         let name = question.qname().to_vec();
-        let Some((zone, lookup)) = self.resolve(&name, query_type).await else {
+        let Some((zone, mut lookup)) = self.resolve(&name, query_type).await else {
             return error_response(Rcode::REFUSED);
         };
+        lookup.hide_loopback_from(client);
         let is_doubtful = matches!(lookup, DnsLookupResult::PossiblyStaleRecords(_));
         let (rcode, mut records) = match lookup {
             DnsLookupResult::Records(records) | DnsLookupResult::PossiblyStaleRecords(records) => {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use domain::base::iana::Rtype;
 use domain::base::name::{Name, ToLabelIter as _};
+use tidings::internal::net::is_local_ip;
 
 pub(super) type DnsName = Name<Vec<u8>>;
 
@@ -62,6 +63,14 @@ impl DnsLookupResult {
     pub(super) fn without_records(has_subdomains: bool) -> Self {
         if has_subdomains { Self::NO_DATA } else { Self::NoSuchName }
     }
+
+    /// Removes the records that would send a `client` on another machine to its own loopback interface.
+    pub(super) fn hide_loopback_from(&mut self, client: IpAddr) {
+        let (Self::Records(records) | Self::PossiblyStaleRecords(records)) = self else { return };
+        if records.iter().any(DnsRecord::is_loopback) && is_local_ip(client.to_canonical()) == Some(false) {
+            records.retain(|record| !record.is_loopback());
+        }
+    }
 }
 
 impl Zone<'_> {
@@ -107,6 +116,11 @@ impl DnsRecord {
             Self::Ns => Rtype::NS,
         };
         query_type == Rtype::ANY || query_type == record_type
+    }
+
+    fn is_loopback(&self) -> bool {
+        let ip = if let Self::Address(ip) = self { Some(*ip) } else { self.srv_target().map(|(_, ip)| ip) };
+        ip.is_some_and(|ip| ip.to_canonical().is_loopback())
     }
 
     /// Returns the target name of an SRV record with the target's address, if that is known.

@@ -88,7 +88,7 @@ impl EventLog {
         node: &Node,
         data_dir: Option<&Path>,
     ) -> Result<(Arc<Self>, impl Future<Output = ()> + use<>), tidings::Error> {
-        let mut watch = node.watch("").await?;
+        let mut watch = tidings::internal::watch_all_events(node).await?;
         let state = watch.take_state();
         let last_writes = Mutex::new(LastWrites::from_state(&state));
         let timeline = Timeline::start(node, &state, data_dir).await;
@@ -116,7 +116,9 @@ impl EventLog {
                     if seq == previous_seq + 1 {
                         // The timeline is updated first, so that a client that receives the event also finds
                         // it in the timeline.
-                        self.timeline.on_event(&self.node, &event).await;
+                        if event_key(&event).is_none_or(|key| tidings::Key::is_selected(key, "")) {
+                            self.timeline.on_event(&self.node, &event).await;
+                        }
                         let mut body = EventBody::new(seq, &event);
                         body.changed = is_renewal.then_some(false);
                         let frame = SseFrame::event(&self.event_id(seq), &body);
@@ -201,9 +203,9 @@ impl EventLog {
         self.timeline.wait_until_saved().await;
     }
 
-    /// Takes a snapshot of the current state of all nodes.
-    pub(super) async fn state_snapshot(&self) -> Result<StateSnapshot, tidings::Error> {
-        let mut watch = self.node.watch("").await?;
+    /// Takes a snapshot of all nodes, with the keys under `prefix`.
+    pub(super) async fn state_snapshot(&self, prefix: &str) -> Result<StateSnapshot, tidings::Error> {
+        let mut watch = self.node.watch(prefix).await?;
         let events = watch.take_state();
         let taken_at = events.first().map_or(WallClock::default(), |event| event.at);
         let generation = self.node.generation().await?.0;
@@ -225,8 +227,7 @@ impl EventLog {
                 break chunks;
             }
         };
-        let StateSnapshot { seq, taken_at, generation, mut events } = self.state_snapshot().await?;
-        events.retain(|event| event_key(event).is_none_or(|key| key.as_str().starts_with(prefix)));
+        let StateSnapshot { seq, taken_at, generation, events } = self.state_snapshot(prefix).await?;
         Ok(StreamStartSnapshot {
             missed_events_frame: None,
             seq,

@@ -2,4 +2,5 @@
 
 pub(super) mod auth;
 pub(super) mod completeness;
+pub(super) mod hints;
 pub(super) mod revocation;

@@ -67,6 +67,7 @@ pub enum ProblemKind {
     InvalidKey,
     /// The name of the service, or the definition of the instance, is invalid.
     InvalidService,
+    InstanceIdTaken,
     /// The service or the instance is not registered.
     NoSuchService,
     /// Several services have this label, and none has it as its exact name.
@@ -163,6 +164,7 @@ impl ProblemKind {
             Self::AmbiguousService => (StatusCode::CONFLICT, "ambiguous-service", "Ambiguous service name"),
             Self::NoLiveInstance => (StatusCode::SERVICE_UNAVAILABLE, "none-live", "No live instance"),
             Self::WriteRefused => (StatusCode::FORBIDDEN, "refused", "Write refused"),
+            Self::InstanceIdTaken => (StatusCode::CONFLICT, "id-taken", "Instance ID in use"),
             Self::RevisionConflict => (StatusCode::PRECONDITION_FAILED, "conflict", "Version conflict"),
             Self::OwnerTimeout => (StatusCode::GATEWAY_TIMEOUT, "no-answer", "No reply from the node"),
             Self::QueryExpired => (StatusCode::GONE, "query-over", "Query expired"),

@@ -24,11 +24,14 @@ pub struct InstanceFilter {
     pub(crate) tags: Vec<(String, String)>,
     pub(crate) node: Option<String>,
     pub(crate) zone_preference: ZonePreference,
+    /// Whether the client is on another machine, where a loopback address would lead to itself.
+    pub(crate) excludes_loopback: bool,
 }
 
 impl InstanceFilter {
     pub(crate) fn matches(&self, instance: &Instance) -> bool {
         instance.has_tags(&self.tags)
+            && !(self.excludes_loopback && instance.address.ip().to_canonical().is_loopback())
             && self.node.as_deref().is_none_or(|node| instance.node.as_str() == node)
     }
 

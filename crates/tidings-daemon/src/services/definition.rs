@@ -21,7 +21,7 @@ use tidings_api::likely_mistakes::{describe_lookalike_in_syntax, describe_month_
 use tidings_api::user_input::parse_tag;
 
 use crate::services::health_check::{CheckSchedule, DEFAULT_CHECK_TIMEOUT, HealthCheck};
-use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
+use crate::services::local_instance::{CheckDefinitions, Listener, LocalInstance, RegistrationSource};
 
 /// The definition of a service instance to register. A client may send back an instance from an API response
 /// unchanged, because the response's read-only fields are ignored.
@@ -155,7 +155,7 @@ impl ServiceDefinition {
     pub(crate) fn from_json(text: &str) -> Result<Self, InstanceDefinitionError> {
         let parsed = serde_json::from_str::<Self>(text);
         let mut definition = parsed.map_err(|error| match serde_json::from_str(text) {
-            Ok(fields) => explain_deserialize_error(&fields, &error),
+            Ok(fields) => explain_deserialize_error(&fields, &error, Syntax::Json),
             Err(_) => InstanceDefinitionError::new(
                 format!("the request body is not valid JSON ({error})"),
                 describe_lookalike_in_syntax(text).unwrap_or_else(|| EXPECTED_OBJECT_HINT.to_owned()),
@@ -170,6 +170,11 @@ impl ServiceDefinition {
         Ok(definition)
     }
 
+    /// Returns whether the definition names its ID, instead of leaving it to the request's path or to the port.
+    pub(crate) fn has_id(&self) -> bool {
+        non_empty_text(self.id.clone()).is_some()
+    }
+
     /// Returns whether a definition has a field with this name.
     pub(crate) fn has_field(name: &str) -> bool {
         FIELD_HINTS.iter().any(|(field, _)| *field == name)
@@ -177,7 +182,7 @@ impl ServiceDefinition {
 
     /// Parses a `[[service]]` table of the configuration file.
     fn from_config_table(table: &Value) -> Result<Self, InstanceDefinitionError> {
-        Self::deserialize(table).map_err(|error| explain_deserialize_error(table, &error))
+        Self::deserialize(table).map_err(|error| explain_deserialize_error(table, &error, Syntax::Toml))
     }
 
     /// Validates the definition, and converts it into an instance.
@@ -260,6 +265,7 @@ impl ServiceDefinition {
             registration,
             hostname,
             checks: CheckDefinitions::native(schedule),
+            listener: Listener::Unseen,
             drain_state: None,
             source,
         })
@@ -366,9 +372,20 @@ pub(crate) fn parse_service_tables(
     Ok(instances)
 }
 
+/// The language in which a definition is written, and in which errors therefore give their examples.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Syntax {
+    Json,
+    Toml,
+}
+
 /// Explains why serde failed to deserialise the service definition in `fields`. The returned error names the
 /// invalid or unknown field, and suggests a fix.
-fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> InstanceDefinitionError {
+fn explain_deserialize_error(
+    fields: &Value,
+    error: &serde_json::Error,
+    syntax: Syntax,
+) -> InstanceDefinitionError {
     let Value::Object(object) = fields else {
         return InstanceDefinitionError::new(
             "the service definition must be a JSON object",
@@ -381,6 +398,15 @@ fn explain_deserialize_error(fields: &Value, error: &serde_json::Error) -> Insta
     let Some((key, value)) = object.iter().find(is_invalid_field) else {
         return InstanceDefinitionError::new(error.to_string(), "specify each field only once");
     };
+    if key == "tags" && syntax == Syntax::Toml {
+        let has_dotted_key = value.as_object().is_some_and(|tags| tags.values().any(Value::is_object));
+        let fix = if has_dotted_key {
+            "put quotes around each key that contains dots, as in { \"traefik.enable\" = \"true\" }"
+        } else {
+            "use tags in the form { version = \"2\" } or [\"version=2\"]"
+        };
+        return InstanceDefinitionError::new("`tags` must be a flat table or a list of strings", fix);
+    }
     let canonical_key = if key == "service" { "name" } else { key };
     if let Some((_, accepted_values)) = FIELD_HINTS.iter().find(|(field, _)| *field == canonical_key) {
         return InstanceDefinitionError::new(

@@ -160,7 +160,7 @@ mod tests {
     use tidings::services::Registration;
 
     use super::*;
-    use crate::services::local_instance::{CheckDefinitions, RegistrationSource};
+    use crate::services::local_instance::{CheckDefinitions, Listener, RegistrationSource};
 
     fn web_instance(id: &str, port: u16) -> LocalInstance {
         LocalInstance {
@@ -169,6 +169,7 @@ mod tests {
             registration: Registration::new(port),
             hostname: None,
             checks: CheckDefinitions::None,
+            listener: Listener::Unseen,
             drain_state: None,
             source: RegistrationSource::Api,
             is_maintenance_from_file: false,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::services::health_check::{CheckError, CheckErrorKind, truncate_to_bytes};
 use crate::services::local_instance::{
-    CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource, host_not_found_reason,
+    CheckDefinitions, InstanceKey, Listener, LocalInstance, RegistrationSource, host_not_found_reason,
 };
 use crate::services::restart_record::{PassingCheck, RestartRecord};
 use crate::services::ttl_heartbeat::{NATIVE_CHECK_ID, TtlHeartbeat, TtlHeartbeatState};
@@ -30,6 +30,7 @@ mod drain;
 mod effects;
 mod health_state;
 mod hostname;
+mod listener;
 mod native;
 mod probe_runs;
 mod task;
@@ -39,6 +40,7 @@ mod unheard_ttls;
 mod warnings;
 
 pub(super) use effects::{Effects, Transition};
+pub(crate) use listener::NO_LISTENER_REASON;
 pub(super) use task::{Now, Probe, ProbeOutcome, Target, Task, TaskId, TaskOutput, Work};
 
 /// The maximum length of a published reason, in bytes.
@@ -55,6 +57,8 @@ pub(super) struct InstanceState {
     instance: LocalInstance,
     checks: Checks,
     drain: Option<Drain>,
+    /// The wait for the listener to appear or to go. `None` if the instance has checks.
+    listener_watch: Option<Timer>,
     unheard_ttls: UnheardTtls,
     /// `None` unless the instance was registered with a host name.
     hostname: Option<HostnameState>,
@@ -80,6 +84,7 @@ impl InstanceState {
             hostname: instance.hostname.as_ref().map(|_| HostnameState::new(instance.lacks_address(), now)),
             instance,
             checks,
+            listener_watch: None,
             unheard_ttls: UnheardTtls::default(),
             is_node_in_maintenance,
             failures_count_from: now.instant,
@@ -88,6 +93,7 @@ impl InstanceState {
             publish_error: None,
             publish_retry: None,
         };
+        state.watch_listener(now);
         state.schedule_removal();
         state
     }
@@ -193,9 +199,14 @@ impl InstanceState {
         let mut effects = Effects::default();
         let was_protected = self.is_protected_from_removal();
         let expiries = self.unheard_ttls.observed_expiries(&self.checks);
+        let previous_ip = self.instance.registration.address;
         event(self, &mut effects);
         effects.should_publish |= expiries != self.unheard_ttls.observed_expiries(&self.checks);
         self.adopt_checked_address(&mut effects);
+        if self.instance.registration.address != previous_ip {
+            self.instance.listener = Listener::Unseen;
+            self.watch_listener(now);
+        }
         self.end_drain_after_restart(now, &mut effects);
         self.checks.schedule_probes(self.drain.is_some(), now);
         if was_protected {
@@ -213,6 +224,7 @@ impl InstanceState {
             TaskOutput::Done => {
                 state.on_check_task_finished(id, None, now, effects);
                 state.on_drain_task_finished(id, now, effects);
+                state.on_listener_task_finished(id, now, effects);
                 take_if_finished(&mut state.first_check_reminder, id);
                 effects.should_publish |= take_if_finished(&mut state.publish_retry, id);
                 if take_if_finished(&mut state.removal, id) {
@@ -315,6 +327,7 @@ impl InstanceState {
         let has_address = self.hostname.is_none() || target.ip.is_some();
         let mut tasks = self.checks.tasks(&target, has_address);
         tasks.extend(self.drain.iter().flat_map(|drain| drain.tasks(&target)));
+        tasks.extend(self.listener_task());
         tasks.extend(self.unheard_ttls.tasks());
         tasks.extend(self.lookup_task());
         tasks.extend(self.removal.map(|timer| timer.task(Work::Expire)));
@@ -339,6 +352,8 @@ impl InstanceState {
             registration.set_drained_process(serde_json::to_value(&drain.process).ok());
         } else if let Some(hostname) = self.missing_hostname() {
             registration = registration.failing(host_not_found_reason(hostname));
+        } else if self.has_lost_listener() && registration.health == Health::Passing {
+            registration = registration.failing(NO_LISTENER_REASON);
         } else {
             self.checks.apply_health_to(&mut registration);
         }
@@ -395,7 +410,9 @@ impl InstanceState {
         if let Some(hostname) = self.missing_hostname() {
             return lookup_error().or_else(|| Some(format!("cannot resolve the host name {hostname}")));
         }
-        let Checks::Native(check) = &self.checks else { return None };
+        let Checks::Native(check) = &self.checks else {
+            return self.has_lost_listener().then(|| NO_LISTENER_REASON.to_owned());
+        };
         self.checks.inconclusive_error().or(check.health.last_error()).map(CheckError::describe)
     }
 

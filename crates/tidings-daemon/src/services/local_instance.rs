@@ -1,7 +1,7 @@
 //! A service instance of this node as it is registered and saved: everything that survives a restart of the
 //! agent.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,8 @@ pub struct LocalInstance {
     /// that this name last resolved to, or `None` if it has never resolved.
     pub(crate) hostname: Option<String>,
     pub(crate) checks: CheckDefinitions,
+    /// Always [`Listener::Unseen`] if the instance has `checks`.
+    pub(crate) listener: Listener,
     /// What is needed to detect the instance's restart while it is drained (out of service until its process
     /// restarts). `None` if the instance is not drained.
     pub(crate) drain_state: Option<DrainedProcessState>,
@@ -50,6 +52,14 @@ pub(crate) enum CheckDefinitions {
     },
     /// The registration of a Consul client, with any number of checks and their latest results.
     Consul(Box<tidings_consul::Instance>),
+}
+
+/// What the agent has seen of the TCP listener at an instance's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listener {
+    Unseen,
+    Present,
+    Gone,
 }
 
 /// The way in which an instance was registered.
@@ -105,7 +115,9 @@ impl LocalInstance {
 
     /// Records the IP address that the instance's host name resolves to.
     pub(super) fn set_resolved_address(&mut self, ip: IpAddr) {
-        self.registration.address = Some(ip);
+        if self.registration.address.replace(ip).is_some_and(|previous_ip| previous_ip != ip) {
+            self.listener = Listener::Unseen;
+        }
         if let CheckDefinitions::Consul(instance) = &mut self.checks {
             // The Consul instance remembers whether its host was found.
             instance.build_registration(Ok(Some(ip)));
@@ -122,6 +134,16 @@ impl LocalInstance {
             (instance.registration.address, instance.registration.port, instance.lacks_address())
         };
         endpoint(self) == endpoint(other)
+    }
+
+    /// Returns whether `other` is on the same host, given the IP address of the node.
+    pub(super) fn has_same_host(&self, other: &Self, node_ip: IpAddr) -> bool {
+        let own_ips = [node_ip.to_canonical(), Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let host = |instance: &Self| {
+            let ip = instance.registration.address.map(|ip| ip.to_canonical());
+            (ip.filter(|ip| !own_ips.contains(ip)), instance.lacks_address())
+        };
+        self.has_same_hostname(other) || host(self) == host(other)
     }
 
     pub(super) fn has_same_hostname(&self, other: &Self) -> bool {
@@ -152,6 +174,9 @@ impl LocalInstance {
         if self.has_same_address(previous) {
             self.drain_state.clone_from(&previous.drain_state);
             self.inherit_ttl_heartbeat(previous, now_ms);
+            if self.checks == CheckDefinitions::None && self.listener == Listener::Unseen {
+                self.listener = previous.listener;
+            }
         }
     }
 
@@ -213,6 +238,7 @@ impl LocalInstance {
             registration,
             hostname,
             checks: CheckDefinitions::Consul(Box::new(instance)),
+            listener: Listener::Unseen,
             drain_state: None,
             source: RegistrationSource::Api,
             is_maintenance_from_file: false,

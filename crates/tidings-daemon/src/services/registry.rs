@@ -5,6 +5,7 @@
 //! machine, and a [`Change`] carries out the effects.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +67,28 @@ pub struct LocalInstanceStatus {
     pub(crate) check_error: Option<String>,
 }
 
+/// Which instance with the same service and ID a registration may replace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replace {
+    Any,
+    /// Any but a live instance on another host, which may have the same ID only by accident.
+    UnlessLiveElsewhere,
+}
+
+/// The reason why a registration failed.
+#[derive(Debug)]
+pub(crate) enum RegisterError {
+    /// The registration would replace the live instance at this address.
+    IdTaken(SocketAddr),
+    Node(Error),
+}
+
+impl From<Error> for RegisterError {
+    fn from(error: Error) -> Self {
+        Self::Node(error)
+    }
+}
+
 /// How long a registration waits for the first check, so that the response can say whether the instance
 /// passes.
 const FIRST_CHECK_WAIT: Duration = Duration::from_secs(1);
@@ -77,17 +100,25 @@ impl From<&InstanceState> for LocalInstanceStatus {
 }
 
 impl ServiceRegistry {
-    /// Registers an instance, replacing any with the same service and ID. For a TTL check, the registration
+    /// Registers an instance, replacing one with the same service and ID. For a TTL check, the registration
     /// also counts as a heartbeat.
     pub(crate) async fn register(
         self: &Arc<Self>,
         mut instance: LocalInstance,
-    ) -> Result<LocalInstanceStatus, Error> {
+        replace: Replace,
+    ) -> Result<LocalInstanceStatus, RegisterError> {
         self.resolve_hostname(&mut instance).await;
         let first_result = self.run_first_check(&instance).await;
         let registry = Arc::clone(self);
         let register = async move {
             let mut change = registry.begin_change().await;
+            if replace == Replace::UnlessLiveElsewhere
+                && let Some(holder) = change.entries.get(&instance.key())
+                && holder.health() == Health::Passing
+                && !holder.to_saved().has_same_host(&instance, registry.node.address().ip())
+            {
+                return Err(RegisterError::IdTaken(registry.scheduler.socket_address(&holder.target())));
+            }
             let mut state = change.prepare_registration(instance, None).await?;
             let mut effects = state.renew(now());
             if let Some((task, output)) = state.first_native_probe().zip(first_result) {

@@ -7,12 +7,13 @@
 //! process had already exited, so any listening socket shows a restart.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use tidings::internal::net::has_address;
+
+use crate::services::listening_sockets::ListeningSockets;
 
 /// The state of an instance's process at the time when the instance was drained. The agent detects a restart
 /// by comparing this with the current state.
@@ -74,59 +75,12 @@ fn read_boot_id() -> Option<String> {
 /// Returns the inodes of the local sockets that accept TCP connections at `address`. Fails on systems without
 /// `/proc`.
 fn listening_socket_inodes(address: SocketAddr) -> io::Result<BTreeSet<u64>> {
-    let mut listeners = read_listening_sockets("/proc/self/net/tcp")?;
-    match read_listening_sockets("/proc/self/net/tcp6") {
-        // The kernel has no IPv6.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        ipv6 => listeners.extend(ipv6?),
-    }
-    let accepts_ip = |ip: IpAddr| ip.is_unspecified() || ip == address.ip().to_canonical();
-    let matching =
-        listeners.into_iter().filter(|(bound, _)| bound.port() == address.port() && accepts_ip(bound.ip()));
-    Ok(matching.map(|(_, inode)| inode).collect())
-}
-
-fn read_listening_sockets(table_path: &str) -> io::Result<Vec<(SocketAddr, u64)>> {
-    let mut listeners = Vec::new();
-    for line in BufReader::new(File::open(table_path)?).lines().skip(1) {
-        // The kernel lists listening sockets first. Stop after them, because there can be very many
-        // connections.
-        let Some(listener) = parse_proc_net_line(&line?) else { break };
-        listeners.push(listener);
-    }
-    Ok(listeners)
-}
-
-/// Parses a line of `/proc/net/tcp` or `/proc/net/tcp6` into the socket's local address and inode. Returns
-/// `None` if the socket is not listening.
-fn parse_proc_net_line(line: &str) -> Option<(SocketAddr, u64)> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (address_hex, port_hex) = fields.next()?.split_once(':')?;
-    let _ = fields.next()?;
-    let state = fields.next()?;
-    // `0A` is `TCP_LISTEN`.
-    if state != "0A" {
-        return None;
-    }
-    // The kernel prints each 32-bit word of the address as a hexadecimal number in native byte order.
-    let bytes = (0..address_hex.len() / 8)
-        .map(|word| {
-            Some(u32::from_str_radix(address_hex.get(8 * word..8 * word + 8)?, 16).ok()?.to_ne_bytes())
-        })
-        .collect::<Option<Vec<_>>>()?
-        .concat();
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(bytes) => IpAddr::from(Ipv4Addr::from(bytes)),
-        Err(_) => IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?)).to_canonical(),
-    };
-    let port = u16::from_str_radix(port_hex, 16).ok()?;
-    let inode = fields.nth(5)?.parse().ok()?;
-    Some((SocketAddr::new(ip, port), inode))
+    Ok(ListeningSockets::read()?.inodes_at(address).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 
     use super::*;
 

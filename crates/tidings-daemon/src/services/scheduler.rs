@@ -1,5 +1,5 @@
-//! Runs the tasks of local instances: probes, TTL and removal timers, host name lookups, and the watch for a
-//! restart. It serves the native and the Consul API alike, and decides nothing itself.
+//! Runs the tasks of local instances: probes, TTL and removal timers, host name lookups, and the watches of
+//! listeners. It serves the native and the Consul API alike, and decides nothing itself.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,9 +15,12 @@ use crate::services::health_check::{
     CheckError, CheckErrorKind, consul, own_network, sleep_for_unpaused_duration,
 };
 use crate::services::instance::{Now, Probe, ProbeOutcome, Target, Task, TaskOutput, Work};
+use crate::services::listening_sockets::ListeningSockets;
 
 /// How often the agent checks whether a drained instance has restarted.
 const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the agent looks for the listener of an instance without a check.
+const LISTENER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The I/O and the clock that the state of an instance leaves out.
 #[derive(Debug, Clone)]
@@ -25,6 +28,8 @@ pub(super) struct Scheduler {
     node: Node,
     /// The last address of the node that was seen to belong to this machine.
     last_local_node_ip: Arc<Mutex<Option<IpAddr>>>,
+    /// The last reading of the listeners, which all instances share.
+    last_sockets: Arc<Mutex<Option<(Instant, ListeningSockets)>>>,
 }
 
 /// Reads both clocks.
@@ -34,7 +39,7 @@ pub(super) fn now() -> Now {
 
 impl Scheduler {
     pub(super) fn new(node: Node) -> Self {
-        let scheduler = Self { node, last_local_node_ip: Arc::default() };
+        let scheduler = Self { node, last_local_node_ip: Arc::default(), last_sockets: Arc::default() };
         // The address may be gone by the first time that it matters.
         scheduler.has_been_local(scheduler.node.address());
         scheduler
@@ -58,7 +63,25 @@ impl Scheduler {
                     break TaskOutput::Done;
                 }
             },
+            Work::AwaitListener { target, is_listening } => loop {
+                sleep(LISTENER_POLL_INTERVAL).await;
+                let address = self.socket_address(&target);
+                // A reading can be old, or skip a socket while others come and go, so a change needs a second one.
+                if self.had_listener(address) == is_listening
+                    && ListeningSockets::observe_now(address) == Some(is_listening)
+                {
+                    break TaskOutput::Done;
+                }
+            },
         }
+    }
+
+    /// Returns whether a socket listened at `address` in a recent reading.
+    fn had_listener(&self, address: SocketAddr) -> bool {
+        let mut last = self.last_sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(read_at, _)| read_at.elapsed() >= LISTENER_POLL_INTERVAL);
+        let read = || (Instant::now(), ListeningSockets::read().unwrap_or_default());
+        last.get_or_insert_with(read).1.has_listener(address)
     }
 
     /// Returns where `target` listens now. The result can change, because the node's own address can.

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use crate::services::disk_format::{LoadedInstances, SavedServiceFiles};
 use crate::services::instance::InstanceState;
+use crate::services::listening_sockets::ListeningSockets;
 use crate::services::local_instance::{CheckDefinitions, InstanceKey, LocalInstance, RegistrationSource};
 use crate::services::restart_record::RestartRecord;
 use crate::services::scheduler::now;
@@ -136,6 +137,11 @@ impl StartupInstances {
         let configured = std::mem::take(&mut self.configured);
         (self.instances, self.removed_from_config) =
             merge_saved_and_configured(saved, &configured, unix_time_ms());
+        if let Ok(sockets) = ListeningSockets::read() {
+            for instance in &mut self.instances {
+                instance.observe_listener(node.address().ip(), |address| sockets.observe(address));
+            }
+        }
     }
 
     /// Forgets the health of the instances that use the node's address. Call this if that address has changed.

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use tidings_core::{Gossiper, Key, KeyError, Lifetime, Time, Value};
 use tidings_services::{
     InvalidRegistration, Label, LabelError, NodeDescription, Registration, clear_drained, mark_check_lost,
+    mark_unregistered,
 };
 
 use super::Builder;
@@ -136,8 +137,9 @@ impl Builder {
     /// saved registration with the same service and ID. If the instance is invalid, [`start`](Self::start)
     /// fails.
     ///
-    /// A saved instance that is marked as [`checked`](Registration::checked) and is not registered here
-    /// counts as failing until it is registered again, because its saved health may be arbitrarily old.
+    /// A saved instance that is not registered here counts as failing until it is registered again, because the
+    /// program may not serve it yet. Only [`stop_for_restart`](crate::Node::stop_for_restart) keeps instances in service,
+    /// unless they are marked as [`checked`](Registration::checked).
     ///
     /// # Examples
     /// ```
@@ -236,7 +238,7 @@ fn parse_key_value_pairs<K: AsRef<str>, V: Into<Value>>(
 }
 
 /// Writes the node's description (metadata such as its zone and API address) and its service instances,
-/// before the node first gossips.
+/// before the node first gossips. `have_instances_ended` says whether the saved instances ended with the previous run.
 ///
 /// Returns the published description, in which a wildcard API address has been replaced by the node's IP
 /// address.
@@ -245,6 +247,7 @@ pub(super) fn write_initial_state(
     now: Time,
     description: &NodeDescription,
     services: &[(Label, Label, Registration)],
+    have_instances_ended: bool,
 ) -> Result<NodeDescription, Error> {
     let mut description = description.clone();
     let ip = core.address().ip();
@@ -261,24 +264,28 @@ pub(super) fn write_initial_state(
         .map(|(service, id, registration)| (Registration::key(service, id), registration.to_value()))
         .collect();
     let configured_keys: BTreeSet<&Key> = configured_instances.iter().map(|(key, _)| key).collect();
-    // Correct the saved instances that `services` does not replace. Drained ones return to service with their
-    // node, and those that depend on a health check fail until they are registered again.
+    // Correct the saved instances that `services` does not replace. Those that have ended, or that depend on a health
+    // check, fail until they are registered again. Other drained ones return to service with their node.
     for (key, saved) in core.state(&name, now.moment).into_iter().flat_map(|own_state| own_state.entries) {
         if Registration::parse_key(key.as_str()).is_none() || configured_keys.contains(&key) {
             continue;
         }
         let own_value = unmask(&saved.value);
         let undrained_value = clear_drained(&own_value);
-        let failing_value = mark_check_lost(undrained_value.as_ref().unwrap_or(&own_value));
-        if let Some(failed) = failing_value.filter(|_| saved.lifetime == Lifetime::default()) {
-            if mask.apply(&key, &failed) != saved.value {
-                publish_unhealthy_instance(core, now, key, &failed)?;
+        let current_value = undrained_value.as_ref().unwrap_or(&own_value);
+        let is_permanent = saved.lifetime == Lifetime::default();
+        let failing_value = mark_check_lost(current_value)
+            .filter(|_| is_permanent)
+            .or_else(|| mark_unregistered(current_value).filter(|_| have_instances_ended));
+        if let Some(failed) = failing_value.as_ref().filter(|_| is_permanent) {
+            if mask.apply(&key, failed) != saved.value {
+                publish_unhealthy_instance(core, now, key, failed)?;
             }
-        } else if let Some(undrained) = undrained_value {
+        } else if let Some(corrected) = failing_value.or(undrained_value) {
             // The remaining time to live may have dropped below the minimum that a write accepts.
             let ttl = saved.lifetime.ttl.map(|ttl| ttl.max(Lifetime::MIN_TTL));
-            let undrained = mask.apply(&key, &undrained);
-            core.set_with_lifetime(now, [(key, undrained)], Lifetime { ttl, ..saved.lifetime })?;
+            let corrected = mask.apply(&key, &corrected);
+            core.set_with_lifetime(now, [(key, corrected)], Lifetime { ttl, ..saved.lifetime })?;
         }
     }
     for (key, value) in configured_instances {

@@ -32,6 +32,7 @@ use crate::runtime::NodeRuntime;
 use crate::runtime::clock::Clock;
 use crate::runtime::resource_reservations::{self, ExclusiveResource};
 use crate::seeds::{self, ContactPoints, NoLivePeersFlag, Seed};
+use crate::services::restart_marker;
 use crate::testing::fault_injection::FaultInjector;
 use crate::transport::SingleUseTransport;
 use crate::transport::binding::{bind_sockets, choose_advertised_address};
@@ -172,6 +173,7 @@ impl Builder {
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
             .with_previous_run(has_intact_state)
+            .with_own_instances(self.serves_own_instances)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
             .with_request_handler(self.request_handler)
@@ -264,8 +266,14 @@ impl Builder {
         core: &mut Gossiper,
         clock: &mut Clock,
     ) -> Result<NodeDescription, Error> {
-        let description =
-            write_initial_state(core, clock.now(), &self.node_description, &self.initial_instances)?;
+        let have_instances_ended = !restart_marker::take(core, clock.now()) && self.serves_own_instances;
+        let description = write_initial_state(
+            core,
+            clock.now(),
+            &self.node_description,
+            &self.initial_instances,
+            have_instances_ended,
+        )?;
         for (keys, lifetime) in std::mem::take(&mut self.initial_key_batches) {
             write_initial_keys(core, clock.now(), keys, lifetime)?;
         }
@@ -388,10 +396,12 @@ pub fn saved_seed_addresses(builder: Builder, saved_seed_addresses: seeds::Saved
     Builder { saved_seed_addresses, ..builder }
 }
 
-/// Starts the node on the current runtime, with the further instances that `restore` returns.
+/// Starts the node on the current runtime, with the further instances that `restore` returns. All of the node's
+/// instances are other processes, which may have outlived its previous run.
 pub async fn start_with_instances(
-    builder: Builder,
+    mut builder: Builder,
     restore: impl FnOnce(&StartingNode<'_>) -> Vec<(Label, Label, Registration)>,
 ) -> Result<Node, Error> {
+    builder.serves_own_instances = false;
     builder.start_on_current_runtime(restore).await
 }

@@ -12,6 +12,7 @@ use crate::diagnostics::status_builder::DriverStateView;
 use crate::error::Error;
 use crate::membership::join_probes::JoinProbe;
 use crate::membership::live_nodes::LiveSnapshot;
+use crate::services::restart_marker;
 
 type DriverWork = Box<dyn FnOnce(&mut Driver, Time) + Send>;
 
@@ -175,7 +176,12 @@ impl Driver {
             Command::WatchSnapshot(reply) => respond(reply, self.subscribe_to_live_snapshot(now)),
             Command::SavePeers(reply) => self.state_saver().reply_when_peers_saved(reply),
             Command::Leave => self.core.leave(now),
-            Command::StopForRestart => self.core.stop_for_restart(now),
+            Command::StopForRestart => {
+                if self.serves_own_instances {
+                    restart_marker::write(&mut self.core, now);
+                }
+                self.core.stop_for_restart(now);
+            }
             Command::Pause(..) | Command::SendJoinProbe(_) | Command::Stop => {
                 unreachable!("see `event_loop`")
             }

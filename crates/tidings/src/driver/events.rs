@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::Driver;
 use crate::membership::live_nodes::LiveSnapshot;
 use crate::membership::missing_members::adopt_missing_members;
+use crate::readers::watch_queues::matches_prefix;
 
 impl Driver {
     /// Passes the core's events to their readers. Readers of the snapshot see all of them take effect at once,
@@ -57,7 +58,7 @@ impl Driver {
         let events: Vec<_> = events.into_iter().map(Arc::new).collect();
         let send_all = |events: Vec<Arc<Event>>| {
             self.stats.watch_queues.send(&events);
-            for event in events {
+            for event in events.into_iter().filter(|event| matches_prefix(event, "")) {
                 // Sending fails only if there is no reader.
                 let _ = self.events.send(event);
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tidings_core::internal::{Body, MessageParts};
 use tidings_core::{Message, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
+use tidings_services::machine::is_same_machine;
 use tokio::time::Instant;
 
 use super::Driver;
@@ -219,7 +220,7 @@ impl Driver {
         let [(_, live_count), ..] = self.core.member_counts();
         let live_peer_count = live_count.saturating_sub(1);
         let interval = self.core.config().interval;
-        let is_remote = from.ip() != self.core.address().ip();
+        let is_remote = !is_same_machine(from.ip(), self.core.address().ip());
         let remote_history = is_remote.then_some(&mut self.stats.remote_contact_history);
         for history in std::iter::once(&mut self.stats.contact_history).chain(remote_history) {
             // A node in push mode expects no replies, so any datagram has to do.

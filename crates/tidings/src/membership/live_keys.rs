@@ -91,7 +91,7 @@ impl LiveKeys {
     /// This method is cancel safe. If the future is dropped, the next call returns the difference.
     pub async fn next(&mut self) -> Option<LiveKeysDiff> {
         loop {
-            let snapshot = self.watcher.0.changed().await.ok()?;
+            let snapshot = self.watcher.reader.changed().await.ok()?;
             let diff = LiveKeysDiff::between(self.reported.as_ref(), &snapshot, &self.prefix);
             let is_first = self.reported.replace(snapshot).is_none();
             if is_first || diff != LiveKeysDiff::default() {
@@ -118,7 +118,7 @@ impl LiveKeysDiff {
         if let Some(changes) = old.and_then(|old| new.changes.since(&old.changes)) {
             for Change { node, key } in changes {
                 match key {
-                    Some(key) => keys.extend(key.starts_with(prefix).then_some((node, key))),
+                    Some(key) => keys.extend(Key::is_selected(key, prefix).then_some((node, key))),
                     None => _ = whole_nodes.insert(node),
                 }
             }

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::readers::key_record::KeyRecord;
 use crate::readers::snapshot::SnapshotReader;
+use crate::readers::watch_queues::matches_prefix;
 use change_log::{Change, ChangeLog};
 
 /// An always up-to-date view of the live nodes and their keys. Created by
@@ -57,7 +58,11 @@ use change_log::{Change, ChangeLog};
 /// # Cancel safety
 /// [`changed`](Self::changed) and [`wait_for`](Self::wait_for) are cancel safe.
 #[derive(Debug, Clone)]
-pub struct LiveNodesWatcher(pub(crate) SnapshotReader<LiveSnapshot>);
+pub struct LiveNodesWatcher {
+    pub(crate) reader: SnapshotReader<LiveSnapshot>,
+    /// The [revision](LiveSnapshot::revision) that was last returned.
+    seen_revision: Option<u64>,
+}
 
 /// A snapshot of the live nodes, indexed by name. It includes the local node.
 #[derive(Clone, Default)]
@@ -93,13 +98,19 @@ pub(crate) struct LiveSnapshot {
     all_nodes: Map<NodeName, Arc<LiveNode>>,
     pub(crate) live_nodes: LiveNodes,
     pub(crate) changes: ChangeLog,
+    /// The number of changes to the live nodes, apart from those to the counters' pages.
+    revision: u64,
 }
 
 impl LiveNodesWatcher {
+    pub(crate) fn new(reader: SnapshotReader<LiveSnapshot>) -> Self {
+        Self { reader, seen_revision: None }
+    }
+
     /// Returns a snapshot of the current live nodes. No keys or values are copied.
     #[must_use]
     pub fn nodes(&self) -> LiveNodes {
-        self.0.current().map(|snapshot| snapshot.live_nodes).unwrap_or_default()
+        self.reader.current().map(|snapshot| snapshot.live_nodes).unwrap_or_default()
     }
 
     /// Returns the live nodes: at once on the first call, and afterwards when a node becomes or ceases to be
@@ -113,7 +124,12 @@ impl LiveNodesWatcher {
     /// # Cancel safety
     /// This method is cancel safe. If the future is dropped, the next call returns the change.
     pub async fn changed(&mut self) -> Result<LiveNodes, Error> {
-        Ok(self.0.changed().await?.live_nodes)
+        loop {
+            let snapshot = self.reader.changed().await?;
+            if self.seen_revision.replace(snapshot.revision) != Some(snapshot.revision) {
+                return Ok(snapshot.live_nodes);
+            }
+        }
     }
 
     /// Waits until `predicate` is true for the live nodes, and returns them. It tests the current nodes
@@ -129,7 +145,12 @@ impl LiveNodesWatcher {
         &mut self,
         mut predicate: impl FnMut(&LiveNodes) -> bool,
     ) -> Result<LiveNodes, Error> {
-        Ok(self.0.wait_for(|snapshot| predicate(&snapshot.live_nodes)).await?.live_nodes)
+        self.seen_revision = None;
+        let is_wanted = |snapshot: &LiveSnapshot| {
+            self.seen_revision.replace(snapshot.revision) != Some(snapshot.revision)
+                && predicate(&snapshot.live_nodes)
+        };
+        Ok(self.reader.wait_for(is_wanted).await?.live_nodes)
     }
 }
 
@@ -182,7 +203,7 @@ impl LiveNode {
 
     /// Iterates over all keys and their values, sorted by key.
     pub fn keys(&self) -> impl Iterator<Item = (&Key, &Value)> {
-        self.keys.iter().filter(|(_, cached)| cached.is_unexpired()).map(|(key, cached)| (key, &cached.value))
+        self.keys_with_prefix("")
     }
 
     /// Iterates like [`keys_with_prefix`](Self::keys_with_prefix), but includes expired values that the node has
@@ -197,7 +218,7 @@ impl LiveNode {
     }
 
     fn cached_values(&self, prefix: &str) -> impl Iterator<Item = (&Key, &CachedValue)> {
-        entries_with_prefix(&self.keys, prefix)
+        entries_with_prefix(&self.keys, prefix).filter(move |(key, _)| Key::is_selected(key, prefix))
     }
 }
 
@@ -282,7 +303,9 @@ impl LiveSnapshot {
     /// Builds a snapshot of all nodes that `core` knows.
     pub(crate) fn from_core(core: &Gossiper, now: Time) -> Self {
         let mut snapshot = Self::default();
-        for NodeState { member, entries, .. } in core.snapshot(now.moment).nodes {
+        for NodeState { member, mut entries, .. } in core.snapshot(now.moment).nodes {
+            let pages = core.state_with_prefix(&member.name, Key::COUNTERS_PREFIX, now.moment);
+            entries.extend(pages.into_iter().flat_map(|state| state.entries));
             let keys = entries.into_iter().map(|(key, current)| (key, CachedValue::new(current))).collect();
             let name = member.name;
             let address = member.address;
@@ -298,6 +321,12 @@ impl LiveSnapshot {
 
     /// Updates the snapshot with `event`, and returns whether the live nodes changed.
     pub(crate) fn apply_event(&mut self, core: &Gossiper, event: &Event) -> bool {
+        let has_changed = self.update_nodes(core, event);
+        self.revision += u64::from(has_changed && matches_prefix(event, ""));
+        has_changed
+    }
+
+    fn update_nodes(&mut self, core: &Gossiper, event: &Event) -> bool {
         let key = if let EventKind::Set { key, .. } | EventKind::Deleted { key, .. } = &event.kind {
             Some(key.clone())
         } else {
@@ -353,7 +382,9 @@ impl LiveSnapshot {
     /// Refreshes the address of the node `name` from `core`, and returns whether that node is live.
     pub(crate) fn update_address(&mut self, core: &Gossiper, name: &NodeName) -> bool {
         self.update_node(core, name, |_| {});
-        self.live_nodes.0.contains_key(name)
+        let is_live = self.live_nodes.0.contains_key(name);
+        self.revision += u64::from(is_live);
+        is_live
     }
 
     /// Applies `change` to the keys of the node `name`, and refreshes its address and generation from `core`.

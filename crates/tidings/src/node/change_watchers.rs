@@ -47,7 +47,7 @@ impl Node {
     /// This method is cancel safe, because it changes nothing.
     pub async fn live_nodes(&self) -> Result<LiveNodesWatcher, Error> {
         let receiver = self.live_snapshot().await?.clone();
-        Ok(LiveNodesWatcher(SnapshotReader::new(receiver, self.runtime().clone())))
+        Ok(LiveNodesWatcher::new(SnapshotReader::new(receiver, self.runtime().clone())))
     }
 
     /// Returns a view of the keys that start with `prefix` on all live nodes, including this one. The view yields
@@ -143,4 +143,9 @@ impl Node {
     pub async fn wait_for_silent(&self, check_interval: Duration) -> Result<UnresponsiveNodes, Error> {
         self.call_driver(|reply| Command::WaitForSilentNode(check_interval, reply)).await
     }
+}
+
+/// Returns a [watch](Node::watch) that skips no change, for the agent's event log, which filters for each reader.
+pub async fn watch_all_events(node: &Node) -> Result<Watch, Error> {
+    Watch::new(node.commands.downgrade(), String::new(), WatchSource::AllEvents).await
 }

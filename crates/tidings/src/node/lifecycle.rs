@@ -62,8 +62,7 @@ impl Node {
     /// Leaves the cluster gracefully, and stops this node.
     ///
     /// 1. If the node has live service instances, it [drains](Self::drain) them, and waits up to a second
-    ///    until all live nodes know. The instances return to service after a restart with the same data
-    ///    directory. Meanwhile, it saves its [expiring counters](Self::expiring_counters).
+    ///    until all live nodes know. Meanwhile, it saves its [expiring counters](Self::expiring_counters).
     /// 2. It withdraws its pending requests, and waits up to 2.5 seconds for its last writes to reach the
     ///    disk.
     /// 3. It announces its departure, and waits until a remaining node confirms it. Without a confirmation,
@@ -109,7 +108,8 @@ impl Node {
     /// Unlike [`leave`](Self::leave), this neither drains the node's service instances nor departs. The node
     /// waits for its last writes to reach the disk, and for up to half a second until a peer has them. Other
     /// nodes keep the node live if it is back within their [patience](Builder::patience), and treat it as
-    /// crashed otherwise. Its keys survive only with a [data directory](Builder::data_dir).
+    /// crashed otherwise. Its keys survive only with a [data directory](Builder::data_dir). The next run then
+    /// starts with the instances in service, whereas after any other stop it has to register them again.
     ///
     /// The method returns once the node has stopped.
     ///

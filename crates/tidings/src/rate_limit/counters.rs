@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use tidings_core::{Lifetime, MemberState, Moment, NodeId, NodeState, Value, WriteError};
+use tidings_core::{Key, Lifetime, MemberState, Moment, NodeId, NodeState, Value, WriteError};
 use tokio::sync::Notify;
 
 use crate::disk::Disk;
@@ -31,7 +31,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-const PREFIX: &str = "_counters/";
+const PREFIX: &str = Key::COUNTERS_PREFIX;
 const RECENT_PREFIX: &str = "_counters/recent/";
 const SAVED_PREFIX: &str = "_counters/saved/";
 /// How long an orderly stop may spend on saving the last changes.

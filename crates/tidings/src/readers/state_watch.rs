@@ -69,6 +69,8 @@ pub struct Watch {
 pub(crate) enum WatchSource {
     /// The replicas, which receive each owner's writes in order.
     Replicas,
+    /// The replicas, and also the changes of the counters' pages. Each event thus advances the position by one.
+    AllEvents,
     /// The service keys as lookups see them, which may be ahead of the replicas.
     Lookups,
 }
@@ -181,14 +183,17 @@ impl DriverStateView<'_> {
     fn initial_watch_state(&self, prefix: &str, source: WatchSource) -> InitialWatchState {
         let now = self.now.moment;
         let (snapshot, queues) = match source {
-            WatchSource::Replicas => (self.core.snapshot_with_prefix(prefix, now), &self.stats.watch_queues),
+            WatchSource::Replicas | WatchSource::AllEvents => {
+                (self.core.snapshot_with_prefix(prefix, now), &self.stats.watch_queues)
+            }
             WatchSource::Lookups => (self.core.lookup_snapshot(prefix, now), &self.stats.lookup_watch_queues),
         };
         let initial_events =
             snapshot.nodes.into_iter().flat_map(|node| self.initial_events_for(node, prefix)).collect();
+        let filter = (!matches!(source, WatchSource::AllEvents)).then_some(prefix);
         InitialWatchState {
             initial_events,
-            changes: queues.subscribe(prefix, self.stats.emitted_event_count),
+            changes: queues.subscribe(filter, self.stats.emitted_event_count),
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tidings_core::{Event, EventKind};
+use tidings_core::{Event, EventKind, Key};
 use tokio::sync::Notify;
 
 use crate::readers::events::EVENT_BUFFER_CAPACITY;
@@ -18,7 +18,8 @@ pub(crate) struct WatchQueues(Mutex<Vec<Weak<WatchQueue>>>);
 /// The unread events of one watch.
 #[derive(Debug)]
 pub(crate) struct WatchQueue {
-    prefix: String,
+    /// `None` if the watch delivers every event.
+    prefix: Option<String>,
     state: Mutex<QueueState>,
     on_change: Notify,
 }
@@ -42,9 +43,10 @@ pub(crate) enum QueueEnd {
 
 impl WatchQueues {
     /// Creates a queue for the events after `position` that a watch of `prefix` delivers.
-    pub(crate) fn subscribe(&self, prefix: &str, position: u64) -> Arc<WatchQueue> {
+    pub(crate) fn subscribe(&self, prefix: Option<&str>, position: u64) -> Arc<WatchQueue> {
         let state = Mutex::new(QueueState { node_position: position, ..QueueState::default() });
-        let queue = Arc::new(WatchQueue { prefix: prefix.to_owned(), state, on_change: Notify::new() });
+        let queue =
+            Arc::new(WatchQueue { prefix: prefix.map(str::to_owned), state, on_change: Notify::new() });
         let mut queues = lock(&self.0);
         if queues.len() == queues.capacity() {
             // An idle node sends nothing, so dropped watches would otherwise pile up.
@@ -113,7 +115,7 @@ impl WatchQueue {
         for event in events {
             let position = state.node_position;
             state.node_position += 1;
-            if matches_prefix(event, &self.prefix) {
+            if self.prefix.as_ref().is_none_or(|prefix| matches_prefix(event, prefix)) {
                 has_match = true;
                 if is_full {
                     state.missed_count += 1;
@@ -134,9 +136,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns whether a watch of `prefix` delivers `event`. Events that are not about a key always match.
-fn matches_prefix(event: &Event, prefix: &str) -> bool {
+pub(crate) fn matches_prefix(event: &Event, prefix: &str) -> bool {
     match &event.kind {
-        EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => key.as_str().starts_with(prefix),
+        EventKind::Set { key, .. } | EventKind::Deleted { key, .. } => Key::is_selected(key, prefix),
         EventKind::Joined
         | EventKind::Live
         | EventKind::Unreachable { .. }

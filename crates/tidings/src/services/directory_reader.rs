@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
+use tidings_services::machine::is_same_machine;
 use tidings_services::{Directory, Isolation, Label, Membership, NodeDescription};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -120,7 +121,8 @@ impl MembershipInputs {
         let now = view.now.moment;
         let unresponsive = view.core.unresponsive_nodes(now);
         let interval = view.core.config().interval;
-        let remote_members = members.clone().filter(|member| member.address.ip() != view.core.address().ip());
+        let remote_members =
+            members.clone().filter(|member| !is_same_machine(member.address.ip(), view.core.address().ip()));
         let from_other_machines =
             view.stats.remote_contact_history.isolation(remote_members, &unresponsive, now, interval);
         let from_all = view.stats.contact_history.isolation(members, &unresponsive, now, interval);

@@ -159,21 +159,3 @@ fn wait_says_that_it_took_the_start_of_a_key_for_a_node() {
     assert!(output.stderr.contains("`--owner @self`"), "{}", output.stderr);
     agent.run_cli_ok(&[&command[..], &["--owner", "@self"]].concat());
 }
-
-#[test]
-fn registration_with_the_default_id_names_the_address_that_it_replaces() {
-    let agent = Agent::start("api-1", &[]);
-    let register = |args: &[&str]| {
-        let output = agent.run_cli(&[&["service", "register", "web", "--address"], args].concat());
-        assert_eq!(output.exit_code, Some(0), "{}", output.stderr);
-        output.stderr
-    };
-    assert_eq!(register(&["127.0.0.5:8080"]), "");
-    assert_eq!(register(&["127.0.0.5:8080", "--weight", "2"]), "");
-    let warning = register(&["127.0.0.6:8080", "-o", "json"]);
-    assert!(
-        warning.contains("replaces the instance at 127.0.0.5:8080") && warning.contains("--id"),
-        "{warning}"
-    );
-    assert_eq!(register(&["127.0.0.7:8080", "--id", "8080"]), "");
-}

@@ -16,6 +16,8 @@ mod connection_resets;
 #[cfg(feature = "consul")]
 mod dropped_gossip;
 mod first_time_setup;
+#[cfg(feature = "consul")]
+mod loopback_instances;
 mod seed_aliases;
 mod socket_bind_sysctls;
 #[cfg(feature = "consul")]

@@ -219,3 +219,19 @@ fn a_blocked_client_stays_blocked_after_a_restart_without_a_disk() {
         ann.wait_for_exit();
     }
 }
+
+#[test]
+fn pages_appear_only_under_a_prefix_that_names_them() {
+    let agent = Agent::start("ann", &[]);
+    let mut all_keys = super::event_stream::EventStream::open(&agent, "", None);
+    let mut pages = super::event_stream::EventStream::open(&agent, "?prefix=_counters/", None);
+    agent.run_cli_ok(&["counter", "increment", "login", "--ttl", "1h"]);
+    while pages.next_event().unwrap()["key"].is_null() {}
+    agent.run_cli_ok(&["set", "color", "green"]);
+    let first_write = std::iter::from_fn(|| all_keys.next_event()).find(|event| event["key"].is_string());
+    assert_eq!(first_write.unwrap()["key"], "color");
+    for args in [&["state"][..], &["timeline"]] {
+        assert!(!agent.run_cli_ok(&[args, &["-o", "json"]].concat()).contains("_counters"), "{args:?}");
+    }
+    assert!(agent.run_cli_ok(&["state", "--prefix", "_counters/"]).contains("_counters/"));
+}

@@ -21,6 +21,8 @@ mod consul_checks;
 mod crash_recovery;
 #[cfg(feature = "consul")]
 mod hostnames;
+mod listeners;
+mod replacements;
 
 /// Returns the node names of the live instances in a lookup response.
 fn nodes_with_live_instances(instances: &Value) -> Vec<&str> {

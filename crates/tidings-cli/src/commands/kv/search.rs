@@ -1,13 +1,9 @@
-//! Finds a key on all nodes, for `state --key` and for the fix that is suggested after a failed read.
-//!
-//! Agents filter keys only by prefix, so exact matches are selected here.
+//! Finds a key on all nodes, for the fix that is suggested after a failed read.
 
-use serde_json::Value;
 use tidings::NodeName;
-use tidings_api::bodies::shared_keys::SharedListBody;
 use tidings_api::bodies::{MemberBody, MemberStateBody, NodeStateBody, StatusBody};
 use tidings_api::error::CliError;
-use tidings_api::likely_mistakes::{describe_shared_namesake, describe_wildcard_prefix, print_warning};
+use tidings_api::likely_mistakes::{describe_shared_namesake, print_warning};
 use tidings_api::text_format::{format_truncated_list, is_short_hostname_of, shell_quote};
 
 use crate::client::{AgentClient, RequestError, expand_short_name, percent_encode};
@@ -15,15 +11,6 @@ use crate::output;
 
 /// The number of nodes that a suggested fix names before it truncates the list.
 const MAX_LISTED_OWNERS: usize = 5;
-
-/// Removes all entries except `key` from a response of `GET /v1/kv`. Unknown fields are preserved.
-pub(crate) fn retain_key(body: &str, key: &str) -> Result<String, CliError> {
-    let mut nodes: Vec<Value> = output::parse_response(body)?;
-    for entries in nodes.iter_mut().filter_map(|node| node.get_mut("entries")?.as_array_mut()) {
-        entries.retain(|entry| entry["key"] == key);
-    }
-    Ok(Value::Array(nodes).to_string())
-}
 
 /// Warns if a search of all nodes misses keys or services, because the agent does not have them.
 pub(crate) fn warn_if_incomplete(client: &AgentClient) {
@@ -124,35 +111,6 @@ pub(crate) fn shared_key_hint(client: &AgentClient, name: &str, command: &str) -
     Some(describe_shared_namesake(name, command))
 }
 
-/// Returns the likely mistake, should `prefix` match no owned key. `command` is the subcommand of
-/// `tidings shared` to suggest.
-pub(crate) fn empty_prefix_hint(client: &AgentClient, prefix: &str, command: &str) -> Option<String> {
-    if prefix.is_empty() {
-        return None;
-    }
-    let stem = prefix.trim_end_matches('*');
-    let has_shared_keys = fetch_shared(client, &format!("/v1/shared?prefix={}", percent_encode(stem)))
-        .and_then(|body| serde_json::from_str::<SharedListBody>(&body).ok())
-        .is_some_and(|list| !list.keys.is_empty());
-    let shared_hint = has_shared_keys.then(|| {
-        let stem = shell_quote(stem);
-        format!("there are separate shared keys with this prefix: to use those, write `tidings shared {command} {stem}`")
-    });
-    match describe_wildcard_prefix(prefix) {
-        // Owned keys may have the prefix that is left without the `*`.
-        Some(hint) if has_owned_keys(client, stem, None) != Some(false) => Some(hint.to_owned()),
-        Some(hint) => Some(shared_hint.map_or_else(|| hint.to_owned(), |shared| format!("{hint}; {shared}"))),
-        None => shared_hint,
-    }
-}
-
-/// Returns whether `owner`, or else any node, has a key under `prefix`, or `None` if the agent cannot tell.
-pub(crate) fn has_owned_keys(client: &AgentClient, prefix: &str, owner: Option<&str>) -> Option<bool> {
-    let body = client.get(&format!("/v1/kv?prefix={}", percent_encode(prefix))).ok()?;
-    let nodes: Vec<NodeStateBody> = serde_json::from_str(&body).ok()?;
-    Some(nodes.iter().any(|node| !node.entries.is_empty() && owner.is_none_or(|owner| owner == node.name)))
-}
-
 /// Reads shared keys for a hint, which must neither fail a command nor wait for keys that the agent lacks.
 fn fetch_shared(client: &AgentClient, path: &str) -> Option<String> {
     let status: StatusBody = serde_json::from_str(&client.get("/v1/status").ok()?).ok()?;
@@ -212,7 +170,8 @@ fn suggest_separate_owner(client: &AgentClient, text: &str) -> Option<String> {
 
 /// Returns the nodes that have `key`, live ones first. Errors are ignored, because this is only for a hint.
 fn find_owners(client: &AgentClient, key: &str) -> Vec<NodeStateBody> {
-    let body = client.get(&format!("/v1/kv?prefix={}", percent_encode(key))).unwrap_or_default();
+    let body =
+        client.get_without_hints(&format!("/v1/kv?prefix={}", percent_encode(key))).unwrap_or_default();
     let mut nodes: Vec<NodeStateBody> = serde_json::from_str(&body).unwrap_or_default();
     nodes.retain(|node| node.entries.iter().any(|entry| entry.key == key));
     nodes.sort_by_key(|node| node.state != MemberStateBody::Live);

@@ -15,7 +15,7 @@ use crate::client::{AgentClient, RequestError, percent_encode};
 use crate::output;
 use crate::output::service_health::DRAINED_REASON;
 
-const EXPECTED_STATE: &str = "own instances in all lookups";
+pub(super) const EXPECTED_STATE: &str = "own instances in all lookups";
 /// The maximum number of instances or nodes that a description names.
 const MAX_LISTED_NAMES: usize = 5;
 

@@ -92,7 +92,7 @@ impl Gossiper {
         let member = self.member(id, now)?;
         let entries = self.cluster.endpoint(id)?.replica().entries_with_prefix(prefix);
         let user_values = entries
-            .filter(|(key, _)| !key.is_reserved())
+            .filter(|(key, _)| !key.is_reserved() && Key::is_selected(key, prefix))
             .filter_map(|(key, entry)| Some((key.clone(), VersionedValue::from_entry(entry, now)?)));
         Some(NodeState {
             member,

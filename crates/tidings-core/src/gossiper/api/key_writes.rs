@@ -12,8 +12,9 @@ use crate::types::key_value::{Entry, Key, Lifetime, Value, WriteError};
 use crate::types::time::{Moment, Time};
 use crate::types::version::Version;
 
-/// The keys that a program writes only indirectly: registrations, the node's maintenance, and rate limits.
-const MANAGED_PREFIXES: [&str; 3] = [Key::HEALTH_PREFIX, "service/_maintenance", "limit/"];
+/// The keys that a program writes only indirectly: registrations, the node's maintenance, rate limits and counters.
+const MANAGED_PREFIXES: [&str; 4] =
+    [Key::HEALTH_PREFIX, "service/_maintenance", "limit/", Key::COUNTERS_PREFIX];
 
 /// # Writing keys
 ///
@@ -68,7 +69,8 @@ impl Gossiper {
 
     /// Sets `pairs`, and deletes this node's other keys that start with `prefix`, all in one version. Keys that
     /// already have the given value, without a [`Lifetime`], are not written again. Reserved keys are never
-    /// deleted, and those under `service/`, `service/_maintenance` or `limit/` only if `prefix` starts with that.
+    /// deleted, and those under `service/`, `service/_maintenance`, `limit/` or `_counters/` only if `prefix` starts
+    /// with that.
     ///
     /// Returns the version from which the state is as requested. If nothing had to be written, that is the
     /// version of the latest earlier write.

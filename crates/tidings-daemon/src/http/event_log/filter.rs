@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tidings::Key;
 
 /// The query parameters that filter an event stream.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -21,8 +22,9 @@ pub(crate) struct EventFilter {
 impl EventFilter {
     /// A membership event has no `key`.
     pub(crate) fn matches(&self, node: &str, key: Option<&str>) -> bool {
-        let matches_key =
-            |key: &str| key.starts_with(&self.prefix) && self.key.as_ref().is_none_or(|wanted| wanted == key);
+        let matches_key = |key: &str| {
+            Key::is_selected(key, &self.prefix) && self.key.as_ref().is_none_or(|wanted| wanted == key)
+        };
         self.node.as_ref().is_none_or(|wanted| wanted == node) && key.is_none_or(matches_key)
     }
 

@@ -41,7 +41,7 @@ async fn freshly_written_key_has_a_receive_time() {
 #[tokio::test(start_paused = true)]
 async fn lagging_log_accepts_a_newer_snapshot_event_id() {
     let (_ann, event_log) = node_with_pending_write(PENDING_EVENTS_TIMEOUT / 2).await;
-    let seq = event_log.state_snapshot().await.unwrap().seq;
+    let seq = event_log.state_snapshot("").await.unwrap().seq;
     assert_eq!(event_log.parse_event_id(&event_log.event_id(seq)).await, Some(seq));
     assert_eq!(event_log.parse_event_id(&event_log.event_id(seq + 1)).await, None);
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::Uri;
+use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::rate_limit::Count;
@@ -15,6 +15,7 @@ use tidings_api::timestamps::saturating_millis;
 
 use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::handlers::kv::write::optional_duration_serde;
+use crate::http::middleware::hints::Hint;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
@@ -37,6 +38,7 @@ pub(crate) struct IncrementParams {
 /// Handles `POST /v1/counters/{key}`.
 pub(crate) async fn increment_counter(
     State(state): State<Arc<AppState>>,
+    hint: Option<Extension<Hint>>,
     uri: Uri,
     body: Body,
 ) -> Result<Json<CounterBody>, Problem> {
@@ -55,29 +57,31 @@ pub(crate) async fn increment_counter(
     if let Some(limit) = limit.filter(|limit| count.value > *limit) {
         return Err(Problem::over_limit(count, limit));
     }
-    Ok(counter_body(key, count))
+    Ok(counter_body(key, count, hint))
 }
 
 /// Handles `GET /v1/counters/{key}`.
 pub(crate) async fn get_counter(
     State(state): State<Arc<AppState>>,
+    hint: Option<Extension<Hint>>,
     uri: Uri,
 ) -> Result<Json<CounterBody>, Problem> {
     let key = parse_key(&uri)?;
     let count = state.counters().await?.get(&key)?;
-    Ok(counter_body(key, count))
+    Ok(counter_body(key, count, hint))
 }
 
 /// Handles `DELETE /v1/counters/{key}`.
 pub(crate) async fn clear_counter(
     State(state): State<Arc<AppState>>,
+    hint: Option<Extension<Hint>>,
     uri: Uri,
 ) -> Result<Json<ClearedCounterBody>, Problem> {
     let key = parse_key(&uri)?;
     let counters = state.counters().await?;
     let previous_value = counters.get(&key)?.value;
     counters.clear(&key)?;
-    Ok(Json(ClearedCounterBody { key, previous_value }))
+    Ok(Json(ClearedCounterBody { key, previous_value, warning: hint.map(|Extension(Hint(hint))| hint) }))
 }
 
 fn parse_key(uri: &Uri) -> Result<String, Problem> {
@@ -89,6 +93,7 @@ fn parse_key(uri: &Uri) -> Result<String, Problem> {
     Ok(key)
 }
 
-fn counter_body(key: String, count: Count) -> Json<CounterBody> {
-    Json(CounterBody { key, value: count.value, expires_in_ms: saturating_millis(count.expires_in) })
+fn counter_body(key: String, count: Count, hint: Option<Extension<Hint>>) -> Json<CounterBody> {
+    let warning = hint.map(|Extension(Hint(hint))| hint);
+    Json(CounterBody { key, value: count.value, expires_in_ms: saturating_millis(count.expires_in), warning })
 }

@@ -14,6 +14,7 @@ use crate::http::handlers::not_found_errors::ambiguous_service_problem;
 use crate::http::handlers::services::ServiceParams;
 use crate::http::problem_details::Problem;
 use crate::http::state::AppState;
+use crate::http::state::shared_write_log::ClientAddress;
 use crate::services::NotReadyError;
 
 /// How many of the highest-ranked nodes or instances are returned by default.
@@ -22,10 +23,11 @@ const DEFAULT_ASSIGNEE_COUNT: usize = 3;
 /// Lists the assignees of the key in order of preference.
 pub(crate) async fn list_key_assignees(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     uri: Uri,
 ) -> Result<Json<Vec<KeyAssigneeBody>>, Problem> {
     let key = decode_path_suffix(uri.path(), "/v1/route/")?;
-    let params = ServiceParams::from_uri(&uri)?;
+    let params = ServiceParams::from_request(&uri, client)?;
     let count = params.max_nodes.unwrap_or(DEFAULT_ASSIGNEE_COUNT);
     Ok(Json(match &params.service {
         Some(service) => assign_to_instances(&state, &key, count, service, &params).await?,

@@ -158,7 +158,7 @@ pub(super) fn no_live_instance_problem(
             );
         }
         format!(" in zone {requested_zone:?}")
-    } else if *filter == InstanceFilter::default() {
+    } else if filter.tags.is_empty() && filter.node.is_none() {
         String::new()
     } else {
         " that matches the tag and node filters".to_owned()

@@ -19,6 +19,7 @@ use tidings::services::{ClientKind, Directory, Health, Instance, MemberStatus};
 use crate::http::handlers::services::ServiceParams;
 use crate::http::problem_details::Problem;
 use crate::http::state::AppState;
+use crate::http::state::shared_write_log::ClientAddress;
 
 /// One Prometheus scrape target and its labels.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -32,9 +33,10 @@ pub(crate) struct TargetGroup {
 /// reach. Nodes that have left are not targets.
 pub(crate) async fn list_targets(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     uri: Uri,
 ) -> Result<Json<Vec<TargetGroup>>, Problem> {
-    let params = ServiceParams::from_uri(&uri)?;
+    let params = ServiceParams::from_request(&uri, client)?;
     state.wait_for_initial_join().await;
     // A node that has not joined may know only some of the targets.
     let directory = state.catalog.directory_if_joined().await?;

@@ -18,8 +18,8 @@ use serde::{Serialize, Serializer as _};
 use tidings::Error;
 use tidings::internal::decode_text;
 use tidings::services::{
-    BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, NODE_MAINTENANCE_REASON,
-    ServiceName, ZonePreference,
+    BalancingStrategy, ClientKind, Directory, Health, Instance, Label, LookupError, ServiceName,
+    ZonePreference,
 };
 use tidings_api::bodies::health_check::InstanceWithHealthCheck;
 use tidings_api::bodies::{InstanceBody, InstanceName};
@@ -35,10 +35,10 @@ use crate::http::handlers::not_found_errors::{ambiguous_service_problem, no_live
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
-use crate::services::{
-    CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError, RegistrationSource,
-    ServiceDefinition,
-};
+use crate::http::state::shared_write_log::ClientAddress;
+use crate::services::{CheckSchedule, HealthCheck, InstanceFilter, LocalInstanceStatus, NotReadyError};
+
+mod registration;
 
 /// The path segment that, in place of an instance ID, asks the agent to pick an instance.
 const PICK_PATH_SEGMENT: &str = "pick";
@@ -86,12 +86,14 @@ pub(crate) struct ServiceParams {
     /// The maximum number of assigned nodes to return. The default is 3.
     #[schemars(rename = "n")]
     pub(super) max_nodes: Option<usize>,
+    #[schemars(skip)]
+    client: ClientAddress,
 }
 
 impl ServiceParams {
-    pub(super) fn from_uri(uri: &Uri) -> Result<Self, Problem> {
+    pub(super) fn from_request(uri: &Uri, client: ClientAddress) -> Result<Self, Problem> {
         let bad_request = |detail: String, fix: &str| Problem::new(ProblemKind::BadRequest, detail, fix);
-        let mut params = Self::default();
+        let mut params = Self { client, ..Self::default() };
         for (name, value) in parse_query::<Vec<(String, String)>>(uri)? {
             let value = value.trim();
             // The command line shows these errors too, so the fixes do not use URL syntax.
@@ -148,7 +150,8 @@ impl ServiceParams {
         service: Option<&ServiceName>,
         local_name: &str,
     ) -> Result<Vec<&'a Instance>, Problem> {
-        let filter = self.instance_filter(local_name);
+        let mut filter = self.instance_filter(local_name);
+        filter.excludes_loopback &= client_kind != ClientKind::Reader;
         let lookup = directory.lookup_named(client_kind, service, |instance| {
             filter.matches_in(directory, instance)
                 && self.health.is_none_or(|health| health == instance.health)
@@ -196,6 +199,7 @@ impl ServiceParams {
             tags: self.tags.clone(),
             node: node.map(str::to_owned),
             zone_preference: self.zone.clone(),
+            excludes_loopback: self.client.is_on_other_machine(),
         }
     }
 }
@@ -203,20 +207,23 @@ impl ServiceParams {
 /// Handles `GET /v1/services`: lists the instances of all services.
 pub(crate) async fn list_all_instances(
     State(state): State<Arc<AppState>>,
+    client: ClientAddress,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    list_instances(&state, &headers, &uri, None).await
+    list_instances(&state, &headers, ServiceParams::from_request(&uri, client)?, None).await
 }
 
 /// Handles `GET /v1/services/{name}`: lists the instances of one service.
 pub(crate) async fn list_service_instances(
     State(state): State<Arc<AppState>>,
     PathParams(service): PathParams<String>,
+    client: ClientAddress,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    list_instances(&state, &headers, &uri, Some(&parse_service_name(&service)?)).await
+    let service = parse_service_name(&service)?;
+    list_instances(&state, &headers, ServiceParams::from_request(&uri, client)?, Some(&service)).await
 }
 
 /// Lists the instances of one service, or of all services. If the client sends the `ETag` of the list that it
@@ -224,10 +231,9 @@ pub(crate) async fn list_service_instances(
 async fn list_instances(
     state: &AppState,
     headers: &HeaderMap,
-    uri: &Uri,
+    params: ServiceParams,
     service: Option<&ServiceName>,
 ) -> Result<Response, Problem> {
-    let params = ServiceParams::from_uri(uri)?;
     let service = service.or(params.service.as_ref());
     if params.checks && (service.is_none() || !params.wait.is_zero()) {
         let detail = "health check results can be requested for only one service at a time, and not in a \
@@ -333,10 +339,16 @@ fn compute_etag(directory: &Directory, instances: &[&Instance]) -> String {
 pub(crate) async fn get_or_pick_instance(
     State(state): State<Arc<AppState>>,
     PathParams((service, id)): PathParams<(String, String)>,
+    client: ClientAddress,
     uri: Uri,
 ) -> Result<Json<InstanceBody>, Problem> {
     if id == PICK_PATH_SEGMENT {
-        return pick_instance(&state, &parse_service_name(&service)?, &ServiceParams::from_uri(&uri)?).await;
+        return pick_instance(
+            &state,
+            &parse_service_name(&service)?,
+            &ServiceParams::from_request(&uri, client)?,
+        )
+        .await;
     }
     let service = parse_service_name(&service)?.label().clone();
     let id = parse_label(&id)?;
@@ -379,6 +391,7 @@ async fn pick_instance(
 pub(crate) async fn register_instance(
     State(state): State<Arc<AppState>>,
     PathParams((service, id)): PathParams<(String, String)>,
+    client: ClientAddress,
     body: Body,
 ) -> Result<Json<InstanceBody>, Problem> {
     let service = parse_label(&service)?;
@@ -412,21 +425,7 @@ pub(crate) async fn register_instance(
         }
         return Ok(Json(body));
     }
-    let definition = ServiceDefinition::from_json(&text)?;
-    let mut local_instance = definition.into_instance(Some((service, id)), RegistrationSource::Api)?;
-    local_instance.registration.zone =
-        local_instance.registration.zone.or_else(|| state.default_zone.clone());
-    // Responses show the node's IP address for an instance that has none of its own. If a client sends
-    // that back, the instance must keep following the node's address, even after the node has moved.
-    local_instance.registration.address =
-        local_instance.registration.address.filter(|ip| *ip != state.node.address().ip());
-    // The node's maintenance must not become the instance's own, which would outlast it.
-    if local_instance.is_in_maintenance() && echoes_node_maintenance(&text) {
-        let previous = state.registry.find_instance(&local_instance.service, &local_instance.id).await;
-        local_instance.registration.health =
-            previous.map_or(Health::Passing, |status| status.instance.registration.health);
-    }
-    let status = state.registry.register(local_instance).await?;
+    let status = state.register_definition(client, (service, id), &text).await?;
     Ok(Json(state.local_instance_body(&status).await?))
 }
 
@@ -540,7 +539,7 @@ impl AppState {
             let ip = published.address.ip();
             let port = published.address.port();
             body.warning = Some(format!(
-                "other machines cannot reach this instance, because {ip} is a loopback address: \
+                "lookups on other machines do not return this instance, because {ip} is a loopback address: \
                  register it with the address :{port} to use this node's IP address, {node_ip}"
             ));
         }
@@ -559,12 +558,6 @@ pub(super) async fn read_maintenance_mode(body: Body) -> Result<bool, Problem> {
         )
         .into()),
     }
-}
-
-/// Returns whether a registration repeats a response that showed the instance's node in maintenance.
-fn echoes_node_maintenance(json: &str) -> bool {
-    let fields: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
-    fields["reason"].as_str().is_some_and(|reason| reason.starts_with(NODE_MAINTENANCE_REASON))
 }
 
 async fn read_text_body(body: Body) -> Result<String, Problem> {

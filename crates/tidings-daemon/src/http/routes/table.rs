@@ -37,10 +37,10 @@ use crate::http::handlers::{
     topics, ui,
 };
 use crate::http::problem_details::ProblemKind::{
-    self, AmbiguousService, InsufficientStorage, InvalidKey, InvalidService, MissingKey, NoLiveInstance,
-    NoSuchKey, NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined, OverLimit,
-    Overloaded, OwnerTimeout, QueryExpired, RateLimited, ReloadFailed, RestartRefused, RevisionConflict,
-    SharedKeysUnknown, WouldLockOutNodes, WriteRefused,
+    self, AmbiguousService, InstanceIdTaken, InsufficientStorage, InvalidKey, InvalidService, MissingKey,
+    NoLiveInstance, NoSuchKey, NoSuchNode, NoSuchRoute, NoSuchService, NodeLeaving, NodeStillLive, NotJoined,
+    OverLimit, Overloaded, OwnerTimeout, QueryExpired, RateLimited, ReloadFailed, RestartRefused,
+    RevisionConflict, SharedKeysUnknown, WouldLockOutNodes, WriteRefused,
 };
 use crate::http::request_body::limit_ignored_body;
 use crate::http::routes::builder::{Route, Scope, delete, documentation_only_route, get, post, put};
@@ -484,7 +484,8 @@ fn instance_routes() -> Vec<Route> {
         )
         .accepts_json::<ServiceDefinition>()
         .returns_json::<InstanceBody>()
-        .may_fail_with(REGISTRATION_PROBLEM_KINDS),
+        .may_fail_with(REGISTRATION_PROBLEM_KINDS)
+        .may_fail_with(&[InstanceIdTaken]),
         delete(
             "/v1/services/{name}/{id}",
             services::deregister_instance,

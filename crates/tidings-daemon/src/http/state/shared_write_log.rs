@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use tidings::Error;
+use tidings::internal::net::is_local_ip;
 use tidings::internal::shared::{KeySummary, SharedEffect, effects};
 use tidings::shared::SharedWrite;
 use tidings_api::bodies::timeline::KeySummaryBody;
@@ -38,6 +39,12 @@ fn log(client: ClientAddress, writes: &[SharedWrite]) {
         parts.into_iter().filter_map(|(verb, keys)| Some(format!("{verb} {}", KeySummaryBody::new(keys)?)));
     if let Some(change) = parts.reduce(|first, second| format!("{first}; {second}")) {
         tracing::info!(%client, change, "accepted a write");
+    }
+}
+
+impl ClientAddress {
+    pub(crate) fn is_on_other_machine(self) -> bool {
+        self.0.is_some_and(|address| is_local_ip(address.ip().to_canonical()) == Some(false))
     }
 }
 

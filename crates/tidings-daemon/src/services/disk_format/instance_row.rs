@@ -9,7 +9,9 @@ use tidings::services::{Label, Registration};
 use tidings_api::timestamps::saturating_millis;
 
 use crate::services::health_check::{CheckSchedule, HealthCheck};
-use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource, consul_hostname};
+use crate::services::local_instance::{
+    CheckDefinitions, Listener, LocalInstance, RegistrationSource, consul_hostname,
+};
 use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::TtlHeartbeat;
 
@@ -43,6 +45,9 @@ pub(super) struct InstanceRow {
     heartbeat: Option<TtlHeartbeat>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     drained: Option<DrainedProcessState>,
+    /// Whether the agent has seen a listener at the address of an instance without a check.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    listened: bool,
     from: RegistrationSource,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     maintenance_from_file: bool,
@@ -58,6 +63,7 @@ impl InstanceRow {
             registration,
             hostname,
             checks: _,
+            listener,
             drain_state,
             source,
             is_maintenance_from_file,
@@ -78,6 +84,7 @@ impl InstanceRow {
             remove_after_ms: remove_after.map(saturating_millis),
             heartbeat: instance.last_ttl_heartbeat().map(|(_, heartbeat)| heartbeat),
             drained: drain_state.clone(),
+            listened: *listener != Listener::Unseen,
             from: *source,
             maintenance_from_file: *is_maintenance_from_file,
             consul: consul.and_then(|consul| serde_json::to_value(consul).ok()),
@@ -116,6 +123,7 @@ impl InstanceRow {
             registration: self.registration,
             hostname,
             checks,
+            listener: if self.listened { Listener::Present } else { Listener::Unseen },
             // A reboot has restarted every instance on the machine.
             drain_state: self.drained.filter(|drain| !drain.is_from_earlier_boot()),
             source: self.from,

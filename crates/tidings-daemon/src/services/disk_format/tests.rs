@@ -8,7 +8,7 @@ use tidings::services::{Health, Registration};
 use super::*;
 use crate::services::disk_store::InstanceStore;
 use crate::services::health_check::{CheckSchedule, HealthCheck};
-use crate::services::local_instance::{CheckDefinitions, RegistrationSource};
+use crate::services::local_instance::{CheckDefinitions, Listener, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
 use crate::services::ttl_heartbeat::{TtlHeartbeat, TtlHeartbeatState};
 
@@ -24,6 +24,7 @@ fn instance_with_check(id: &str, check: &str) -> LocalInstance {
             timeout: Duration::from_secs(1),
             deregister_after_failing_for: Some(Duration::from_secs(600)),
         })),
+        listener: Listener::Unseen,
         drain_state: None,
         source: RegistrationSource::Api,
         is_maintenance_from_file: false,

@@ -79,6 +79,7 @@ impl InstanceState {
         take_if_finished(&mut drain.reminder, id);
         if take_if_finished(&mut drain.restart_watch, id) {
             self.checks.probe_at_once(true, now);
+            self.record_listener(true, now, effects);
         }
     }
 

@@ -23,6 +23,7 @@ pub(in crate::services) enum Transition {
     CheckCannotRun { error: String },
     Doubtful { error: String },
     BackInService,
+    Listening(bool),
     LookupFailed { error: String },
     AddressResolved(IpAddr),
 }

@@ -51,6 +51,11 @@ pub(in crate::services) enum Work {
     ResolveHostname(HostnameLookup),
     /// Finishes when a new process listens in place of the drained one.
     AwaitRestart(DrainedProcessState, Target),
+    /// Finishes when a socket on this machine listens for `target`, or, without `is_listening`, when none does.
+    AwaitListener {
+        target: Target,
+        is_listening: bool,
+    },
 }
 
 /// A health check that the agent runs, as opposed to a TTL check.

@@ -55,6 +55,10 @@ impl InstanceState {
                 self.error()?
             )),
             Checks::Native(check) => self.failing_native_check_warning(check, name),
+            Checks::None if self.has_lost_listener() => Some(format!(
+                "{name} is failing ({}): start its program again, or deregister the instance",
+                self.error()?
+            )),
             Checks::None => Some(format!(
                 "{name} was registered as failing and has no health check to change that: \
                  register the instance again once it has recovered"

@@ -18,6 +18,7 @@ use super::entries::RegistryEntries;
 use super::{ServiceRegistry, transition_log};
 use crate::services::disk_store::InstanceChanges;
 use crate::services::instance::{Effects, InstanceState, Task};
+use crate::services::listening_sockets::ListeningSockets;
 use crate::services::local_instance::{InstanceKey, LocalInstance};
 use crate::services::scheduler::now;
 
@@ -53,6 +54,8 @@ impl<'a> Change<'a> {
         replaced: Option<&InstanceKey>,
     ) -> Result<InstanceState, Error> {
         self.warn_if_key_is_taken(&instance);
+        // The listener may not last until the first poll.
+        instance.observe_listener(self.registry.node.address().ip(), ListeningSockets::observe_now);
         let replaced = replaced.cloned().unwrap_or_else(|| instance.key());
         let (service, id) = &replaced;
         // If an agent wrote the key but the saved instance was lost, keep its maintenance mode, which only an

@@ -44,7 +44,7 @@ impl Fixture {
 
     async fn register(&self, instance: LocalInstance) {
         if self.api == Api::Native {
-            self.registry.register(instance).await.expect("a registration");
+            self.registry.register(instance, Replace::Any).await.expect("a registration");
         } else {
             let write = ConsulWrite::Register {
                 instance: instance.into(),

@@ -33,6 +33,10 @@ pub(super) fn log_transition((service, id): &InstanceKey, transition: &Transitio
         Transition::BackInService => {
             info!(service, id, "a drained service instance has restarted and is back in service");
         }
+        Transition::Listening(true) => info!(service, id, "a service instance listens on its port again"),
+        Transition::Listening(false) => {
+            warn!(service, id, "a service instance is failing, because nothing listens on its port any more");
+        }
         Transition::LookupFailed { error } => {
             warn!(service, id, %error, "the host name of a service instance does not resolve; retrying");
         }

@@ -7,6 +7,7 @@ use tidings::services::{Health, Registration};
 use tidings_api::timestamps::unix_time_ms;
 use tidings_services::internal::AgentFields as _;
 
+use crate::services::instance::NO_LISTENER_REASON;
 use crate::services::local_instance::{CheckDefinitions, LocalInstance, RegistrationSource};
 use crate::services::restart_detection::DrainedProcessState;
 
@@ -48,7 +49,9 @@ impl LocalInstance {
         }
         if published.health == Health::Failing {
             self.forget_heartbeats();
-            if self.checks == CheckDefinitions::None {
+            if self.checks == CheckDefinitions::None
+                && published.reason.as_deref() != Some(NO_LISTENER_REASON)
+            {
                 self.registration.health = Health::Failing;
             }
         }

@@ -10,6 +10,7 @@ use tidings::{Builder, Error, ErrorKind, Lifetime, Node};
 use tokio::time::sleep;
 
 mod model;
+mod pages;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

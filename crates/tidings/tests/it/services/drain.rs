@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidings::services::{DrainReport, Health, Instance, Registration};
+use tidings::Node;
+use tidings::services::{DrainReport, Registration};
 use tidings::testing::{Network, NetworkFaults};
-use tidings::{Lifetime, Node};
 use tokio::time::Instant;
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,10 +26,6 @@ async fn start_cluster(network: &Network, size: usize) -> Vec<Node> {
         node.live_service("web").await.unwrap().wait_for(|instances| instances.len() == 1).await.unwrap();
     }
     nodes
-}
-
-async fn first_instance(node: &Node) -> Instance {
-    node.services().await.unwrap().current().await.unwrap()[0].clone()
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,28 +76,4 @@ async fn leave_drains_all_instances_before_returning() {
     for node in &nodes {
         assert!(node.live_service("web").await.unwrap().instances().is_empty(), "{}", node.name());
     }
-}
-
-#[tokio::test]
-async fn a_restart_restores_the_health_of_drained_instances() {
-    let dir = tempfile::tempdir().unwrap();
-    let start_node = || Node::builder("ann").listen(([127, 0, 0, 1], 0)).data_dir(dir.path()).start();
-    let node = start_node().await.unwrap();
-    node.register("web", "1", &Registration::new(80).with_tag("version", "2")).await.unwrap();
-    let in_maintenance = br#"{"port": 81, "health": "maintenance"}"#;
-    node.set("service/web/2", in_maintenance).await.unwrap();
-    node.set("service/web/3", br#"{"port": 82, "owner": "me"}"#).await.unwrap();
-    node.set_with_lifetime([("service/web/4", r#"{"port": 83}"#)], Lifetime::ephemeral()).await.unwrap();
-    node.drain("web", "1", DRAIN_TIMEOUT).await.unwrap();
-    assert_eq!(first_instance(&node).await.reason.as_deref(), Some("it was drained"));
-    node.leave().await.unwrap();
-
-    let node = start_node().await.unwrap();
-    let instances = node.services().await.unwrap().current().await.unwrap();
-    let health_by_id: Vec<_> =
-        instances.iter().map(|instance| (instance.id.as_str(), instance.health)).collect();
-    assert_eq!(health_by_id, [("1", Health::Passing), ("2", Health::Maintenance), ("3", Health::Passing)]);
-    assert_eq!(instances[0].tags["version"], "2");
-    let record = node.get("ann", "service/web/3").await.unwrap().unwrap();
-    assert!(record.value.as_str().unwrap().contains(r#""owner":"me""#), "{}", record.value);
 }

@@ -56,9 +56,6 @@ struct ConsulFields {
 #[serde(try_from = "ConsulFields")]
 struct ConsulEntry(ImportedKeyBody);
 
-/// The length up to which a value without `flags` is suspected of being plain text.
-const MAX_PLAIN_WORD_BYTES: usize = 32;
-
 /// Collects the keys one at a time, so that memory stays within the limits of a store.
 #[derive(Default)]
 struct Collector {
@@ -207,7 +204,7 @@ impl TryFrom<ConsulFields> for ConsulEntry {
                 ));
             }
         }
-        if flags.is_none() && is_plain_word(&value) {
+        if flags.is_none() && may_be_plain_text(&value) {
             return Err(
                 "a value may be plain text instead of base64: encode it, or give the key `flags`".to_owned()
             );
@@ -221,10 +218,9 @@ impl TryFrom<ConsulFields> for ConsulEntry {
     }
 }
 
-/// Returns whether `value` is a short word or number, such as `true` or `8080`, that base64 would turn into noise.
-fn is_plain_word(value: &str) -> bool {
-    value.len() <= MAX_PLAIN_WORD_BYTES
-        && value.bytes().all(|byte| byte.is_ascii_alphanumeric())
+/// Returns whether `value` may be a word, a number or a path, such as `true` or `/usr/bin`, that base64 turns into noise.
+fn may_be_plain_text(value: &str) -> bool {
+    !value.contains(['=', '+'])
         && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
 }
 

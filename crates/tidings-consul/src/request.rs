@@ -54,6 +54,8 @@ pub struct ReadRequest {
     pub(crate) required_tags: Vec<String>,
     /// Whether `?node-meta` asks for metadata that Tidings nodes do not have.
     pub(crate) excludes_all_nodes: bool,
+    /// Whether the client is on another machine, so that lookups must leave out the instances at loopback addresses.
+    pub is_from_other_machine: bool,
     /// The hash of the service definition that the client last saw (`?hash`).
     pub(crate) content_hash: Option<String>,
     pub(crate) wants_plain_text: bool,
@@ -435,6 +437,7 @@ impl ReadRequest {
                 .filter(|_| accepts_tags)
                 .map(str::to_owned)
                 .collect(),
+            is_from_other_machine: false,
             excludes_all_nodes: accepts_node_meta
                 && !query.non_empty_values("node-meta").all(is_default_meta),
             content_hash: query.non_empty_value("hash").filter(|_| accepts_hash).map(str::to_owned),

@@ -114,7 +114,8 @@ impl Directory {
         for listed in instances {
             listed.read(|instance_ref @ (_, _, instance)| {
                 let has_tag = |tag: &String| instance.service.tags.iter().any(|own| eq_ignore_case(own, tag));
-                if request.required_tags.iter().all(has_tag) {
+                let is_out_of_reach = request.is_from_other_machine && instance.is_on_loopback();
+                if request.required_tags.iter().all(has_tag) && !is_out_of_reach {
                     visit(instance_ref);
                 }
             });

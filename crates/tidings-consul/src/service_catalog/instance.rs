@@ -126,7 +126,7 @@ impl CatalogInstance {
     }
 
     /// Clients resolve a host name themselves, so it does not matter what the instance's agent resolves it to.
-    fn is_on_loopback(&self) -> bool {
+    pub(crate) fn is_on_loopback(&self) -> bool {
         let host = self.service.address.trim_matches(['[', ']']);
         host.eq_ignore_ascii_case("localhost")
             || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())

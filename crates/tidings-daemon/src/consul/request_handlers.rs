@@ -28,6 +28,7 @@ use tidings_consul::{
 use crate::consul::ConsulApi;
 use crate::http::request_body::read_body_within;
 use crate::http::server::consul::plain_text_error_response;
+use crate::http::state::shared_write_log::ClientAddress;
 use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
@@ -87,11 +88,11 @@ impl ConsulApi {
         let kv_request = path
             .strip_prefix(&["kv".to_owned()])
             .map(|key| KvRequest::parse(method.as_str(), key, &query, &self.datacenter));
+        let client: ClientAddress = parts.extensions.get().copied().unwrap_or_default();
         if self.serves_kv
             && let Some(request) = kv_request
         {
             let request = request.map_err(request_error_response)?;
-            let client = parts.extensions.get().copied().unwrap_or_default();
             return Ok(self.handle_kv_request(client, &method, &parts.uri, &request, &body).await);
         }
         // Most routes ignore the body. The others parse it as JSON, which refuses malformed text.
@@ -99,9 +100,12 @@ impl ConsulApi {
         match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
             .map_err(request_error_response)?
         {
-            ApiRequest::Question(read_request) => match kv_request {
+            ApiRequest::Question(mut read_request) => match kv_request {
                 Some(Ok(request)) => self.read_disabled_kv(&request, &read_request).await,
-                None | Some(Err(_)) => self.handle_read_request(&read_request).await,
+                None | Some(Err(_)) => {
+                    read_request.is_from_other_machine = client.is_on_other_machine();
+                    self.handle_read_request(&read_request).await
+                }
             },
             ApiRequest::Command(command) => {
                 self.run_agent_command(command).await.map_err(request_error_response)?;

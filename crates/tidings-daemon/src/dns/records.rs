@@ -119,8 +119,16 @@ impl DnsRecord {
     }
 
     fn is_loopback(&self) -> bool {
-        let ip = if let Self::Address(ip) = self { Some(*ip) } else { self.srv_target().map(|(_, ip)| ip) };
-        ip.is_some_and(|ip| ip.to_canonical().is_loopback())
+        let is_localhost = |name: &DnsName| lowercase_labels(name) == ["localhost"];
+        match self {
+            Self::Address(ip) | Self::Srv { target: Target { ip: Some(ip), .. }, .. } => {
+                ip.to_canonical().is_loopback()
+            }
+            Self::Srv { target, .. } => is_localhost(&target.name),
+            #[cfg(feature = "consul")]
+            Self::Cname(name) => is_localhost(name),
+            Self::Soa | Self::Ns => false,
+        }
     }
 
     /// Returns the target name of an SRV record with the target's address, if that is known.

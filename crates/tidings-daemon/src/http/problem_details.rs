@@ -67,6 +67,7 @@ pub enum ProblemKind {
     InvalidKey,
     /// The name of the service, or the definition of the instance, is invalid.
     InvalidService,
+    /// A live instance on another host has the default ID.
     InstanceIdTaken,
     /// The service or the instance is not registered.
     NoSuchService,

@@ -27,7 +27,10 @@ impl ListeningSockets {
     pub(super) fn inodes_at(&self, address: SocketAddr) -> impl Iterator<Item = u64> {
         let start = self.0.partition_point(|(bound, _)| bound.port() < address.port());
         let on_port = self.0[start..].iter().take_while(move |(bound, _)| bound.port() == address.port());
-        let accepts_ip = move |ip: IpAddr| ip.is_unspecified() || ip == address.ip().to_canonical();
+        let wanted_ip = address.ip().to_canonical();
+        // The wildcard of IPv6 usually accepts IPv4 too, but not the other way round.
+        let accepts_ip =
+            move |ip: IpAddr| ip == wanted_ip || ip.is_unspecified() && (ip.is_ipv6() || wanted_ip.is_ipv4());
         on_port.filter(move |(bound, _)| accepts_ip(bound.ip())).map(|(_, inode)| *inode)
     }
 

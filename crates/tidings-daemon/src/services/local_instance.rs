@@ -174,9 +174,6 @@ impl LocalInstance {
         if self.has_same_address(previous) {
             self.drain_state.clone_from(&previous.drain_state);
             self.inherit_ttl_heartbeat(previous, now_ms);
-            if self.checks == CheckDefinitions::None && self.listener == Listener::Unseen {
-                self.listener = previous.listener;
-            }
         }
     }
 

@@ -264,7 +264,9 @@ fn merge_saved_and_configured(
     let mut merged = configured.to_vec();
     for instance in &mut merged {
         if let Some(position) = saved.iter().position(|saved| saved.key() == instance.key()) {
-            instance.inherit_state_from(&saved.remove(position), now_ms);
+            let previous = saved.remove(position);
+            instance.inherit_state_from(&previous, now_ms);
+            instance.inherit_listener(&previous);
         }
     }
     let (removed_from_config, api_instances): (Vec<_>, Vec<_>) =

@@ -227,6 +227,8 @@ fn pages_appear_only_under_a_prefix_that_names_them() {
     let mut pages = super::event_stream::EventStream::open(&agent, "?prefix=_counters/", None);
     agent.run_cli_ok(&["counter", "increment", "login", "--ttl", "1h"]);
     while pages.next_event().unwrap()["key"].is_null() {}
+    let mut one_page = super::event_stream::EventStream::open(&agent, "?key=_counters/recent/00", None);
+    while one_page.next_event().unwrap()["key"].is_null() {}
     agent.run_cli_ok(&["set", "color", "green"]);
     let first_write = std::iter::from_fn(|| all_keys.next_event()).find(|event| event["key"].is_string());
     assert_eq!(first_write.unwrap()["key"], "color");

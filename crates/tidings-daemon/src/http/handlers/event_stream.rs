@@ -37,6 +37,9 @@ pub(crate) async fn stream_events(
 ) -> Result<Response, Problem> {
     let mut filter: EventFilter = parse_query(&uri)?;
     filter.node = filter.node.map(|node| state.resolve_node(&node).to_owned());
+    if let Some(key) = filter.key.as_ref().filter(|key| key.starts_with(&filter.prefix)) {
+        filter.prefix.clone_from(key);
+    }
     let permit = Arc::clone(&state.watcher_permits)
         .try_acquire_owned()
         .map_err(|_| Problem::too_many_watchers(state.max_watchers))?;

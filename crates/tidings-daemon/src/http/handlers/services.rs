@@ -27,6 +27,7 @@ use tidings_api::instance_address::InstanceDefinitionError;
 use tidings_api::text_format::redact_url_credentials;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
 use tidings_api::user_input::parse_tag;
+use tidings_services::machine::REMOTE_LOOPBACK_REASON;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::extractors::etag_preconditions::matches_if_none_match;
@@ -271,12 +272,14 @@ async fn list_instances(
             };
             // The bodies are built after the last `await`, so concurrent requests do not hold a copy each.
             let mut checks = checks.into_iter();
-            let to_body = |instance: &Instance| InstanceWithHealthCheck {
-                instance: InstanceBody {
-                    since: timeline.instance_health_since(instance),
-                    ..instance_body(&directory, instance)
-                },
-                check: checks.next(),
+            let is_client_remote = params.client.is_on_other_machine();
+            let to_body = |instance: &Instance| {
+                let since = timeline.instance_health_since(instance);
+                let mut instance = InstanceBody { since, ..instance_body(&directory, instance) };
+                if is_client_remote {
+                    withdraw_if_on_loopback(&mut instance);
+                }
+                InstanceWithHealthCheck { instance, check: checks.next() }
             };
             let json = to_json_array(instances.into_iter().map(to_body));
             let response_headers =
@@ -314,6 +317,15 @@ async fn list_instances(
 fn instance_body(directory: &Directory, instance: &Instance) -> InstanceBody {
     let zone = directory.instance_zone(instance).map(str::to_owned);
     InstanceBody { zone, ..InstanceBody::from(instance) }
+}
+
+/// Shows a client on another machine that it cannot use an instance at a loopback address.
+fn withdraw_if_on_loopback(instance: &mut InstanceBody) {
+    if instance.address.to_canonical().is_loopback() {
+        instance.live = false;
+        instance.doubtful = false;
+        instance.reason.get_or_insert_with(|| REMOTE_LOOPBACK_REASON.to_owned());
+    }
 }
 
 /// Serialises `items` one at a time, because a list of their bodies would be several times as large as the text.
@@ -540,7 +552,8 @@ impl AppState {
             let port = published.address.port();
             body.warning = Some(format!(
                 "lookups on other machines do not return this instance, because {ip} is a loopback address: \
-                 register it with the address :{port} to use this node's IP address, {node_ip}"
+                 register it at {}, this node's IP address",
+                std::net::SocketAddr::new(node_ip, port)
             ));
         }
         Ok(body)

@@ -26,19 +26,27 @@ impl Listener {
 }
 
 impl LocalInstance {
+    /// Takes over what is known of the listener of `previous`, the registration that this one replaces.
+    pub(in crate::services) fn inherit_listener(&mut self, previous: &Self) {
+        if self.checks == CheckDefinitions::None && self.has_same_address(previous) {
+            self.listener = previous.listener;
+        }
+    }
+
     /// Notes whether `observe` finds a listener at the instance's address, unless it has health checks or is Consul's.
+    /// Returns whether there was anything to observe.
     pub(in crate::services) fn observe_listener(
         &mut self,
         node_ip: IpAddr,
         observe: impl FnOnce(SocketAddr) -> Option<bool>,
-    ) {
+    ) -> bool {
         let address = SocketAddr::new(self.registration.address.unwrap_or(node_ip), self.registration.port);
-        if self.checks == CheckDefinitions::None
-            && !self.lacks_address()
-            && let Some(is_listening) = observe(address)
-        {
-            self.listener = self.listener.after_observing(is_listening);
+        if self.checks != CheckDefinitions::None || self.lacks_address() {
+            return false;
         }
+        let Some(is_listening) = observe(address) else { return false };
+        self.listener = self.listener.after_observing(is_listening);
+        true
     }
 }
 

@@ -19,7 +19,7 @@ use super::{ServiceRegistry, transition_log};
 use crate::services::disk_store::InstanceChanges;
 use crate::services::instance::{Effects, InstanceState, Task};
 use crate::services::listening_sockets::ListeningSockets;
-use crate::services::local_instance::{InstanceKey, LocalInstance};
+use crate::services::local_instance::{InstanceKey, Listener, LocalInstance};
 use crate::services::scheduler::now;
 
 /// Exclusive access to the registry, for changing one or more instances.
@@ -54,9 +54,14 @@ impl<'a> Change<'a> {
         replaced: Option<&InstanceKey>,
     ) -> Result<InstanceState, Error> {
         self.warn_if_key_is_taken(&instance);
-        // The listener may not last until the first poll.
-        instance.observe_listener(self.registry.node.address().ip(), ListeningSockets::observe_now);
         let replaced = replaced.cloned().unwrap_or_else(|| instance.key());
+        if let Some(previous) = self.entries.get(&replaced) {
+            instance.inherit_listener(&previous.to_saved());
+        }
+        // The listener may not last until the first poll, and the address may have moved to another machine.
+        if !instance.observe_listener(self.registry.node.address().ip(), ListeningSockets::observe_now) {
+            instance.listener = Listener::Unseen;
+        }
         let (service, id) = &replaced;
         // If an agent wrote the key but the saved instance was lost, keep its maintenance mode, which only an
         // operator may end.

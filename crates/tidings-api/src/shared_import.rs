@@ -220,8 +220,7 @@ impl TryFrom<ConsulFields> for ConsulEntry {
 
 /// Returns whether `value` may be a word, a number or a path, such as `true` or `/usr/bin`, that base64 turns into noise.
 fn may_be_plain_text(value: &str) -> bool {
-    !value.contains(['=', '+'])
-        && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
+    !value.contains('=') && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
 }
 
 impl From<ConsulEntry> for ImportedKeyBody {

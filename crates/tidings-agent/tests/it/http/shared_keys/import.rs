@@ -196,6 +196,7 @@ fn consul_export_may_lack_flags_and_name_the_default_namespace() {
         (json!({"key": "d", "value": "", "namespace": "team"}), "only the namespace `default`"),
         (json!({"key": "d", "value": "true"}), "plain text instead of base64"),
         (json!({"key": "d", "value": "/usr/bin"}), "plain text instead of base64"),
+        (json!({"key": "d", "value": "+14155552671"}), "plain text instead of base64"),
     ] {
         let output = import(&agent, &json!([entry]).to_string(), &[]);
         assert!(output.exit_code != Some(0) && output.stderr.contains(reason), "{}", output.stderr);

@@ -9,8 +9,8 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
-use tidings::internal::restore_key_files;
 use tidings::internal::shared::{SavedMap, saved_map};
+use tidings::internal::{restore_key_files, set_rate_limit_head_start};
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
 
@@ -160,9 +160,17 @@ impl Node {
         })
     }
 
-    fn rate_limit(&self, name: String, per_second: f64, burst: Option<f64>) -> PyResult<Future> {
+    fn rate_limit(
+        &self,
+        name: String,
+        per_second: f64,
+        burst: Option<f64>,
+        head_start: f64,
+    ) -> PyResult<Future> {
         let burst = burst.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+        let head_start = Duration::try_from_secs_f64(head_start).unwrap_or_default();
         self.call(async move |node| {
+            set_rate_limit_head_start(&node, head_start);
             Ok(RateLimit(ProcessLocal::new(node.rate_limit(&name, per_second).await?.with_burst(burst))))
         })
     }

@@ -62,7 +62,6 @@ def hosts(request, cleanup):
 def test_flask_and_curl_share_a_limit_until_it_is_cleared(hosts, cleanup):
     flask_host, script_host = hosts
     write_manual_programs()
-    Path("gunicorn.conf.py").unlink()  # Its hook would start the node of another example.
     Path("application.py").write_text(APPLICATION)
     Path("key").touch(0o600)
     Path("key").write_text(KEY)

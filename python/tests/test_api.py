@@ -38,8 +38,8 @@ def test_reads_do_not_fail_while_the_first_key_arrives(new_node):
 
 
 def test_declarations_start_nothing(node, directory):
-    node.watch("a", print)
-    node.subscribe("a", print)
+    node.watch("a")
+    node.subscribe("a")
     node.rate_limit("a", 1)
     node.close()
     assert not directory.exists()
@@ -140,7 +140,7 @@ def test_use_after_close_raises_and_nothing_leaks():
 
 def test_rate_limit_is_shared_by_name(node):
     limit = node.rate_limit("api", 0.001, burst=0)
-    assert [node.rate_limit("api", 0.001).acquire() for _ in range(3)] == [True, False, False]
+    assert [node.rate_limit("api", 0.001, burst=0).acquire() for _ in range(3)] == [True, False, False]
     assert node.rate_limit("api", 1000, burst=100) is limit
     wait_until(limit.acquire)
     assert limit.acquire(200, timeout=PATIENCE)
@@ -165,6 +165,7 @@ def test_node_keeps_only_its_last_limits(node):
 
 def test_closed_node_starts_again_with_its_streams_and_limits(node, monkeypatch, tmp_path):
     items = queue.Queue()
+    node.close()
     node.subscribe("news", items.put)
     limit = node.rate_limit("api", 10)
     for run in range(3):

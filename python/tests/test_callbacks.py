@@ -21,7 +21,7 @@ def price():
 asgi = uvicorn.middleware.wsgi.WSGIMiddleware(app)
 """
 PAUSING_MASTER = "import time\ndef when_ready(server): time.sleep(5)\n"
-UWSGI = "uwsgi --master --processes 4 --enable-threads --module shop:app --http-socket 127.0.0.1:{port}"
+UWSGI = "uwsgi --master --processes 4 --lazy-apps --enable-threads --module shop:app --http-socket 127.0.0.1:{port}"
 UVICORN_SCRIPT = """
 import sys, uvicorn, shop
 if __name__ == "__main__":
@@ -72,7 +72,6 @@ def fetch_prices(port, workers):
                 "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent shop:app",
                 "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent --preload shop:app",
                 "python serve.py {port}",
-                f"{UWSGI} --lazy-apps",
                 UWSGI,
             ]
         ),
@@ -103,23 +102,24 @@ def is_member(pid):
 def test_plain_script_gets_its_keys(node):
     node.set("flags/dark", "on")
     output, _ = run_script("""
-        import queue
-        flags = queue.Queue()
-        tidings.Node("shop").watch("flags/", flags.put)
-        print(flags.get())
+        flags = {}
+        tidings.Node("shop").watch("flags/", flags.update)
+        print(flags)
     """)
     assert output == "{'flags/dark': b'on'}\n"
     assert is_member(os.getpid())
 
 
-def test_callback_waits_for_the_import_of_its_module():
-    Path("settings.py").write_text(
-        "import queue, time, tidings\n"
-        "tidings.Node('shop').watch('', lambda keys: states.put(keys))\n"
-        "time.sleep(1)\n"
-        "states = queue.Queue()\n"
-    )
-    assert run_script("import settings; print(settings.states.get())")[0] == "{}\n"
+@pytest.mark.parametrize("preload", ["", "--preload"])
+def test_first_request_finds_the_watched_keys(cleanup, node, preload):
+    node.set("price", "new")
+    with open("shop.py", "a") as shop:
+        shop.write(CACHING_ROUTES + "node.watch('', lambda keys: prices.update({'7': keys['price'].decode()}))\n")
+    Path("shop.py").write_text(Path("shop.py").read_text().replace('node.subscribe("stale-prices", invalidate)', ""))
+    Path("price").write_text("old")
+    port = free_port()
+    start(cleanup, f"gunicorn --bind 127.0.0.1:{port} {preload} shop:app")
+    assert fetch_prices(port, 1) == {"new"}
 
 
 def test_failed_start_is_logged_and_repeated():

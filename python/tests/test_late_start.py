@@ -64,7 +64,7 @@ def test_application_factory_runs_while_the_node_is_closed(node):
     for run in range(3):
         flags, items = {}, queue.Queue()
         limit = node.rate_limit(f"api-{run}", 10)
-        streams = [node.watch("flags/", flags.update), node.subscribe("news", items.put)]
+        streams = [node.subscribe("news", items.put), node.watch("flags/", flags.update)]
         with node:
             assert flags == ({"flags/run": b"%d" % (run - 1)} if run else {})
             node.set("flags/run", str(run))

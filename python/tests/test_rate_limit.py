@@ -4,7 +4,6 @@ import random
 import time
 
 import pytest
-from harness import wait_until
 
 WORKER_COUNT = 8
 LIMIT = 10
@@ -16,14 +15,18 @@ def test_default_burst_holds_four_requests_and_returns_when_no_burst_is_given(no
     assert sum(node.rate_limit("reset", 0.001).acquire() for _ in range(5)) == 4
 
 
+def test_worker_that_starts_in_its_first_request_has_earned_it(node, new_worker):
+    assert node.rate_limit("partner", 2).acquire()
+    worker = new_worker()
+    worker.run("import time; time.sleep(1)")
+    assert worker.run("node.rate_limit('partner', 2).acquire()")
+
+
 @pytest.mark.slow
 def test_eight_workers_admit_light_traffic_and_bound_an_overload(new_worker):
     workers = [new_worker() for _ in range(WORKER_COUNT)]
     for worker in workers:
-        worker.send(f"limit = node.rate_limit('partner', {LIMIT}); node.start()")
-    for worker in workers:
-        worker.receive()
-    wait_until(lambda: workers[0].run("len(node.members())") == WORKER_COUNT)
+        worker.run(f"limit = node.rate_limit('partner', {LIMIT})")
     generator = random.Random(1)
 
     def offer(per_second, count):

@@ -125,7 +125,8 @@ def run_celery_tasks(cleanup, redis_url, function, arguments, concurrency=1):
     environment = {"CELERY_BROKER_URL": redis_url, "CELERY_RESULT_BACKEND": redis_url, "C_FORCE_ROOT": "1"}
     command = f"celery --app tasks worker --concurrency {concurrency} --max-tasks-per-child 1"
     worker = start(cleanup, command, **environment)
-    script = f"import celery, tasks; print(celery.group(map(tasks.task.s, {arguments}))().get(), file=open('out', 'w'))"
+    results = f"celery.group(map(tasks.task.s, {arguments}))().get()"
+    script = f"import celery, tasks; tasks.node.close(); print({results}, file=open('out', 'w'))"
     assert start(cleanup, shlex.join([sys.executable, "-c", script]), **environment).wait(2 * PATIENCE) == 0
     worker.terminate()
     worker.wait(PATIENCE)

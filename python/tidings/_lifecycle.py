@@ -16,14 +16,16 @@ from typing import NamedTuple, Protocol
 
 from . import _native, _servers
 from ._member import logger
-from ._native import Closed, Error
-from ._runner import Runner
+from ._native import Closed, Error, Event
+from ._runner import Runner, start_thread
 from ._settings import Settings
 from ._waiting import now, wait, wait_async
 
 START_TIMEOUT = 20.0
 # A departure takes at most about ten seconds, unless the disk hangs.
 _CLOSE_TIMEOUT = 15.0
+# How long a watch waits for its node to start. Servers replace a worker that takes half a minute to boot.
+_WATCH_START_TIMEOUT = 10.0
 # How long the callbacks of a node that could not start wait for the next attempt.
 _RETRY_SECONDS = 2.0
 
@@ -49,6 +51,15 @@ class Launch(NamedTuple):
     thread: int
 
 
+class _BackgroundStart(NamedTuple):
+    """A thread that is starting a node for its callbacks."""
+
+    pid: int
+    # Set once the first attempt has succeeded or failed.
+    attempted: Event
+    deadline: float
+
+
 class Lifecycle:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -57,8 +68,9 @@ class Lifecycle:
         self._resources: weakref.WeakSet[Resource] = weakref.WeakSet()
         # The streams with callbacks, which stay in use without a reference from the program.
         self.pinned: set[Resource] = set()
-        # The process in which a thread is starting the node for them.
-        self._starting_pid: int | None = None
+        self._background_start: _BackgroundStart | None = None
+        # Since when this process has been without a node. Its rate limits count that time as earned.
+        self.idle_since = now()
         self.has_read_keys = False
         self.is_closed = False
         # The latest launch, unless a caller has given up waiting for it.
@@ -136,31 +148,43 @@ class Lifecycle:
                 resource._attach(*joined)
 
     def pin(self, stream: Resource) -> None:
-        """Keeps a `stream` with a callback, and starts the node for it in the background."""
+        """Keeps a `stream` with a callback, and starts the node for it."""
         self.pinned.add(stream)
         runner = self._runner
         if not self.is_closed and not (runner and runner.node and runner.pid == os.getpid()):
             _servers.run_where_serving(self._start_for_callbacks)
 
     def _start_for_callbacks(self) -> None:
-        """Tries until the node runs, because no caller would learn of a failure and try again."""
+        """Starts the node in the background. Waits if there is a watch, whose dictionary a request could find empty."""
         with _lock:
-            if self._starting_pid == os.getpid():
-                return
-            self._starting_pid = pid = os.getpid()
+            start = self._background_start
+            is_new = start is None or start.pid != os.getpid()
+            if start is None or is_new:
+                start = self._background_start = _BackgroundStart(os.getpid(), Event(), now() + _WATCH_START_TIMEOUT)
+        if is_new:
+            start_thread("tidings-start", lambda: self._keep_starting(start))
+        if self.has_read_keys:
+            with suppress(TimeoutError):
+                wait(start.attempted.wait(), start.deadline - now())
+
+    def _keep_starting(self, start: _BackgroundStart) -> None:
+        """Tries until the node runs, because no caller would learn of a failure and try again."""
         last_failure = None
-        while self.pinned and not (self.is_closed or _is_exiting) and pid == os.getpid():
+        # gevent's threads survive a fork.
+        while self.pinned and not (self.is_closed or _is_exiting) and start.pid == os.getpid():
             try:
-                self.node(math.inf)
-                break
-            except Closed:
+                with suppress(Closed):
+                    self.node(math.inf)
                 break
             except (Error, ValueError) as error:
                 if str(error) != last_failure:
                     logger.warning("callbacks do not run, because the node cannot start: %s", error)
                 last_failure = str(error)
+                start.attempted.set()
                 time.sleep(_RETRY_SECONDS)
-        self._starting_pid = None
+        if start.pid == os.getpid():
+            self._background_start = None
+            start.attempted.set()
 
     def close(self) -> None:
         if runner := self._begin_close():
@@ -217,6 +241,7 @@ class Lifecycle:
             # Another thread may have started the node again.
             if self.is_closed:
                 _launched.discard(self)
+                self.idle_since = now()
 
     def _on_joined(self, runner: Runner, node: _native.Node) -> None:
         with _lock:
@@ -270,7 +295,9 @@ def _close_with_multiprocessing_child() -> None:
             _close_all()
 
     multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing and multiprocessing.parent_process() and multiprocessing.get_start_method(True) != "spawn":
+    # Another thread may still be importing the module.
+    is_child = getattr(multiprocessing, "parent_process", lambda: None)() is not None
+    if multiprocessing and is_child and multiprocessing.get_start_method(True) != "spawn":
         multiprocessing.util.Finalize(None, finalize, exitpriority=-100)
 
 
@@ -282,10 +309,11 @@ def _forget_parents_nodes() -> None:
     _launched.clear()
 
 
-def _prepare_worker() -> None:
+def _prepare_child() -> None:
     """Lets a new gunicorn worker run the callbacks that it has inherited. Other children start nothing."""
     for nodes in _by_cluster.values():
         for lifecycle in nodes:
+            lifecycle.idle_since = now()
             if lifecycle.pinned:
                 _servers.run_in_gunicorn_workers(lifecycle._start_for_callbacks)
 
@@ -301,5 +329,5 @@ def _close_all() -> None:
 
 
 os.register_at_fork(after_in_child=_forget_parents_nodes)
-os.register_at_fork(after_in_child=_prepare_worker)
+os.register_at_fork(after_in_child=_prepare_child)
 atexit.register(_close_all)

@@ -27,9 +27,9 @@ _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in ef
 class Node:
     """A member of the cluster named `cluster`. Create it at module level, also if the server forks afterwards.
 
-    The constructor, `rate_limit` and streams without a callback start nothing. A callback starts the node in the
-    background, in this process or in its server's workers. Any other use starts the node in the calling process, and a
-    forked child starts one of its own. `with` and `async with` start and close the node.
+    The constructor, `rate_limit` and streams without a callback start nothing. A callback starts the node in this
+    process, or in its server's workers. Any other use starts the node in the calling process, and a forked child starts
+    one of its own. `with` and `async with` start and close the node.
 
     Args:
         cluster: The application's name. Processes with the same name and directory find each other.
@@ -178,9 +178,8 @@ class Node:
     ) -> Stream[dict[str, bytes]]:
         """Yields all keys that begin with `prefix`, at once and after each change. A slow reader skips states.
 
-        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. It starts the node
-        in the background. On a running node, this method waits up to two seconds for the callback's first call, and
-        otherwise the start does.
+        A `callback` gets the items on a daemon thread of its own, and its exceptions are logged. This method
+        then starts the node, for which it waits up to ten seconds, and waits up to two for the callback's first call.
         """
         self._lifecycle.has_read_keys = True
         return _streams.watch(self._lifecycle, _arguments.text("prefix", prefix), callback)
@@ -200,7 +199,8 @@ class Node:
 
         The subscription begins now if the node is running, and otherwise when it starts. In the latter case, it
         begins with a `Gap`, because the program may have filled a cache in the meantime. A stream without a callback
-        gets none if the calling thread goes on to start the node, and succeeds at once. `callback` is as in `watch`.
+        gets none if the calling thread goes on to start the node, and succeeds at once. A `callback` runs as in
+        `watch`, and starts the node in the background.
         """
         _native.validate_topic(_arguments.text("topic", topic))
         return _streams.subscribe(self._lifecycle, topic, callback)

@@ -62,7 +62,8 @@ class RateLimit:
         wanted = (node, self._rate_and_burst)
         attached = self._attached
         if attached is None or attached[:2] != wanted:
-            attached = self._attached = (*wanted, wait(node.rate_limit(self._name, *wanted[1])))
+            head_start = max(0.0, runner.created_at - self._lifecycle.idle_since)
+            attached = self._attached = (*wanted, wait(node.rate_limit(self._name, *wanted[1], head_start)))
         return attached[2]
 
 

@@ -10,6 +10,7 @@ pub use crate::encryption::installation::has_saved_keys;
 pub use crate::encryption::node_methods::{is_current_key, reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::administration::may_miss_running_member;
 pub use crate::node::change_watchers::watch_all_events;
+pub use crate::rate_limit::set_rate_limit_head_start;
 pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
 pub use crate::services::drain::wait_for_write_propagation;
 pub use crate::services::lookup_changes::watch_registrations;

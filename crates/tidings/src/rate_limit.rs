@@ -107,6 +107,8 @@ struct RateLimitRegistryState {
     sync_task_signal: Option<Arc<SyncTaskSignal>>,
     data_dir: Option<PathBuf>,
     last_use_file: Option<Arc<LastUseFile>>,
+    /// For how long the process ran before it started the node.
+    head_start: Duration,
 }
 
 /// Wakes the background task that synchronises rate limits between nodes. Also holds the start time from
@@ -153,6 +155,7 @@ impl RateLimit {
         let rng_seed = node.next_rng_seed();
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let mut quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
+        let uptime = uptime.saturating_add(node.rate_limits().lock().head_start);
         quota.set_uptime(uptime, status.live, task_signal.now());
         if let Some(seconds) = last_use_file.as_ref().and_then(|file| file.idle_seconds(name)) {
             quota.set_idle_seconds(seconds);
@@ -298,6 +301,12 @@ impl RateLimit {
         self.0.lock_state().unreachable_share_ttl = None;
         self
     }
+}
+
+/// Lets new limits count `head_start` towards the node's uptime, because its process has run for that much longer. A
+/// worker that starts its node in its first request would otherwise reject that request.
+pub fn set_rate_limit_head_start(node: &Node, head_start: Duration) {
+    node.rate_limits().lock().head_start = head_start;
 }
 
 impl fmt::Debug for RateLimit {

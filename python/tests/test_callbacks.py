@@ -154,3 +154,17 @@ if __name__ == "__main__":
 def test_children_of_a_pool_do_not_join(method, early_import):
     Path("pool.py").write_text(POOL_SCRIPT.format(early_import=early_import))
     assert subprocess.check_output([sys.executable, "pool.py", method], text=True, timeout=PATIENCE) == "[0]\n"
+
+
+def test_spawned_worker_has_its_keys_before_it_serves(node):
+    node.set("flags/dark", "on")
+    Path("granian.py").write_text("import sys\ndef serve(): print(sys.modules['__mp_main__'].flags)\n")
+    Path("launch.py").write_text(
+        "import granian, multiprocessing, tidings\n"
+        "flags = {}\n"
+        "tidings.Node('shop').watch('flags/', flags.update)\n"
+        "if __name__ == '__main__':\n"
+        "    multiprocessing.get_context('spawn').Process(target=granian.serve).start()\n"
+    )
+    output = subprocess.check_output([sys.executable, "launch.py"], text=True, timeout=PATIENCE)
+    assert output == "{'flags/dark': b'on'}\n"

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
-import time
+import threading
 from collections.abc import Callable, Iterable
 from types import FrameType
 
 from ._member import logger
 from ._runner import start_thread
-from ._waiting import now
 
 # These import a program's modules for a single test, job or task, or in a parent that has yet to change its user.
 _IMPORTERS = ("_pytest", "celery", "concurrent.futures.process", "multiprocessing.pool", "rq")
 # These start their workers as children of `multiprocessing`.
 _SPAWNING_SERVERS = ("dramatiq", "granian", "hypercorn", "uvicorn")
-# How long a child of `multiprocessing` may take from its imports to its target. A fork server never gets there.
-_BOOTSTRAP_SECONDS = 5.0
-_POLL_SECONDS = 0.02
+# How long the start may delay such a worker. Uvicorn kills one that has not responded after five seconds.
+_MAX_WORKER_DELAY = 3.0
 
 
 def run_where_serving(start: Callable[[], None]) -> None:
@@ -30,7 +28,7 @@ def run_where_serving(start: Callable[[], None]) -> None:
     elif _has_any(modules, ["gunicorn"]) and not _has_any(modules, ["gunicorn.workers"]):
         run_in_gunicorn_workers(start)
     elif _is_inheriting():
-        start_thread("tidings-start", lambda: _run_if_spawned_worker(start))
+        _run_if_spawned_worker(start)
     elif not (_has_any(modules, ["importlib"]) and _has_any(modules, _IMPORTERS)):
         start()
 
@@ -62,16 +60,23 @@ def _is_inheriting() -> bool:
 
 
 def _run_if_spawned_worker(start: Callable[[], None]) -> None:
-    """Waits until a new child of `multiprocessing` knows its purpose, and calls `start` if that is to serve."""
-    multiprocessing = sys.modules["multiprocessing"]
-    while _is_inheriting():
-        time.sleep(_POLL_SECONDS)
-    deadline = now() + _BOOTSTRAP_SECONDS
-    while multiprocessing.parent_process() is None and now() < deadline:
-        time.sleep(_POLL_SECONDS)
-    target = getattr(multiprocessing.current_process(), "_target", None)
-    if _has_any([getattr(target, "__module__", None) or ""], _SPAWNING_SERVERS):
-        start()
+    """Calls `start` before the target of this new child of `multiprocessing`, if that target is a server's worker."""
+    process_class = sys.modules["multiprocessing.process"].BaseProcess
+    run_target = process_class.run
+
+    def run(process: object) -> None:
+        if _has_any([getattr(getattr(process, "_target", None), "__module__", None) or ""], _SPAWNING_SERVERS):
+            started = threading.Event()
+
+            def start_and_report() -> None:
+                start()
+                started.set()
+
+            start_thread("tidings-start", start_and_report)
+            started.wait(_MAX_WORKER_DELAY)
+        run_target(process)
+
+    process_class.run = run
 
 
 def _frames() -> list[FrameType]:

@@ -123,7 +123,8 @@ impl InstanceRow {
             registration: self.registration,
             hostname,
             checks,
-            listener: if self.listened { Listener::Present } else { Listener::Unseen },
+            // The start looks for the listener, but cannot if the machine has lost the address.
+            listener: if self.listened { Listener::Gone } else { Listener::Unseen },
             // A reboot has restarted every instance on the machine.
             drain_state: self.drained.filter(|drain| !drain.is_from_earlier_boot()),
             source: self.from,

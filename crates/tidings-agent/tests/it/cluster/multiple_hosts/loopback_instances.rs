@@ -86,3 +86,24 @@ fn instance_whose_address_has_moved_to_another_machine_can_be_registered_again()
     register();
     hosts.wait_for_output("b", &["services", "web"], "1 live");
 }
+
+#[test]
+#[ignore = "needs root, ip and python3"]
+fn instance_stays_out_of_lookups_after_a_restart_without_its_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--data-dir", dir.path().to_str().unwrap(), "--advertise", "10.9.0.1"];
+    let mut hosts = NamespacedHosts::on_one_switch("lost", &["a"]);
+    hosts.run_script("ip -n @a addr add 10.9.0.11/24 dev eth0");
+    let script =
+        "import socket; listener = socket.create_server(('10.9.0.11', 8080)); print(flush=True); input()";
+    let mut server = hosts.command("a", "python3");
+    let (_stdin, mut stdout) = hosts.spawn_piped(server.args(["-c", script]));
+    stdout.read_exact(&mut [0]).unwrap();
+    hosts.start_agent("a", &flags);
+    hosts.wait_for_output("a", &["members"], "1 live");
+    assert!(hosts.run("a", &["service", "register", "web", "--address", "10.9.0.11:8080"]).status.success());
+    hosts.children.clear();
+    hosts.run_script("ip -n @a addr del 10.9.0.11/24 dev eth0");
+    hosts.start_agent("a", &flags);
+    hosts.wait_for_output("a", &["services", "web"], "nothing listens");
+}

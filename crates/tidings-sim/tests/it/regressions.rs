@@ -47,6 +47,8 @@ macro_rules! regression_tests {
 
 regression_tests! {
     founder_outlasts_a_peer_that_only_sent_a_syn: "founder-outlasts-a-peer-that-only-sent-a-syn";
+    checker_allows_for_each_handshake_of_a_watch: "checker-allows-for-each-handshake-of-a-watch";
+    checker_waits_for_a_collection_to_cross_a_line: "checker-waits-for-a-collection-to-cross-a-line";
     starved_sleepers_do_not_prolong_an_overload: "starved-sleepers-do-not-prolong-an-overload";
     checker_allows_a_publisher_to_push_a_write_at_once: "checker-allows-a-publisher-to-push-a-write-at-once";
     slow_node_detects_a_crash_despite_late_datagrams: "slow-node-detects-a-crash-despite-late-datagrams";

@@ -5,7 +5,7 @@
 //! (L5) and return to their idle message rate (B3). This module also checks that a heavy writer starves no
 //! other writer (L4), and that nodes recover from overload (L6).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidings_core::internal::SimulatorHooks;
@@ -209,20 +209,29 @@ impl Simulation {
         self.run_until_abandoned_streams_closed(interval);
         let mut stable_intervals = self.run_until_membership_stable(interval);
         // A probe may fail at any time. The suspicion is soon refuted, but nodes keep gossiping about it for
-        // a while. An owner may also collect tombstones at any time, which is a new change.
-        let max_wait_intervals = 2 * MAX_INTERVALS_TO_REFUTE_SUSPICION;
-        for waited_intervals in 0..max_wait_intervals {
+        // a while. An owner may also collect tombstones at any time, which is a new change, and takes longer to
+        // cross a sparse cluster. A watch that was refused earlier may connect at any time too.
+        let max_wait_intervals = 2 * MAX_INTERVALS_TO_REFUTE_SUSPICION
+            + max_convergence_rounds(running.len()) * (slowdown_factor - 1);
+        let mut serving_since = BTreeMap::new();
+        for _ in 0..max_wait_intervals {
             let last_update_at = self.checker.as_ref().map_or(self.now, |checker| checker.last_own_update_at);
             let is_update_recent = self.now.since(last_update_at) < max_wait_intervals * interval;
-            let has_recent_activity = |&node_index: &NodeIndex| {
+            let mut has_recent_activity = false;
+            for node_index in self.running_nodes() {
                 let stats = self
                     .core(node_index)
                     .bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
-                stats.accused + stats.acquitted > 0
-                    || is_update_recent && stats.recent > stats.certificates
-                    || stats.serving > 0 && waited_intervals * interval < MAX_WATCH_HANDSHAKE_TIME
-            };
-            if !self.running_nodes().iter().any(has_recent_activity) {
+                has_recent_activity |= stats.accused + stats.acquitted > 0
+                    || is_update_recent && stats.recent > stats.certificates;
+                if stats.serving > 0 {
+                    let since = *serving_since.entry(node_index).or_insert(self.now);
+                    has_recent_activity |= self.now.since(since) < MAX_WATCH_HANDSHAKE_TIME;
+                } else {
+                    serving_since.remove(&node_index);
+                }
+            }
+            if !has_recent_activity {
                 break;
             }
             self.run_fault_free_interval(interval);

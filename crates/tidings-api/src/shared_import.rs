@@ -1,30 +1,31 @@
 //! Parses and checks an import of shared keys, for the command line and the agent alike.
 
+mod parser;
+
 use std::fmt;
-use std::marker::PhantomData;
 use std::num::NonZeroUsize;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde::de::{IgnoredAny, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use tidings::internal::shared::{PackedKeys, SharedStore};
 use tidings::shared::{SharedError, SharedRecord};
 
+pub use self::parser::Parser;
 use crate::bodies::ValueBody;
-use crate::bodies::shared_keys::{ImportedKeyBody, SharedImportBody};
+use crate::bodies::shared_keys::ImportedKeyBody;
 use crate::text_format::format_count;
 
 /// The number of invalid keys that an error describes.
 const MAX_LISTED_FAULTS: usize = 100;
 /// The number of characters of a name that an error shows.
 const MAX_SHOWN_NAME_LEN: usize = 256;
-/// More than any value takes in JSON. The parser copies a misplaced string into its error, at six times the size.
-const MAX_STRING_BYTES: usize = 8 * SharedRecord::MAX_VALUE_LEN;
 
 /// Why an import is refused.
 #[derive(Debug)]
 pub enum ImportError {
+    /// This line is not text in a supported encoding.
+    NotText { line: usize },
     /// The text has another form than an export.
     Malformed(String),
     /// A string in this line is far longer than any value.
@@ -66,39 +67,13 @@ struct Collector {
     fault_count: usize,
 }
 
-/// Deserializes a list of items of the type `T`, up to the first that exceeds the limits of a store.
-struct KeyList<T>(Collector, PhantomData<T>);
-
-/// Returns the keys in `text`, which is an export of Tidings or of Consul.
-pub fn parse(text: &str) -> Result<PackedKeys, ImportError> {
-    check_string_lengths(text)?;
-    let collector = if text.trim_start().starts_with('[') {
-        serde_json::from_str::<KeyList<ConsulEntry>>(text).map(|list| list.0)
-    } else {
-        serde_json::from_str::<SharedImportBody<KeyList<ImportedKeyBody>>>(text).map(|import| import.keys.0)
-    };
-    collector.map_err(|error| ImportError::Malformed(describe_without_content(&error)))?.finish()
-}
-
-fn check_string_lengths(text: &str) -> Result<(), ImportError> {
-    let is_unescaped =
-        |&at: &usize| text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
-    let mut quotes = text.match_indices('"').map(|(at, _)| at).filter(is_unescaped);
-    while let (Some(start), Some(end)) = (quotes.next(), quotes.next()) {
-        if end - start > MAX_STRING_BYTES {
-            return Err(ImportError::HugeString { line: text[..=start].lines().count() });
-        }
+/// Returns the keys in `export`, which is one of Tidings or of Consul.
+pub fn parse(export: impl AsRef<[u8]>) -> Result<PackedKeys, ImportError> {
+    let mut parser = Parser::default();
+    for chunk in export.as_ref().chunks(Parser::CHUNK_LEN) {
+        parser.push(chunk)?;
     }
-    Ok(())
-}
-
-/// Leaves out the string that `error` may quote, which could be a secret.
-fn describe_without_content(error: &serde_json::Error) -> String {
-    let message = error.to_string();
-    match message.strip_prefix("invalid type: string").and_then(|rest| rest.rsplit_once(", expected ")) {
-        Some((_, expected)) => format!("found a string, expected {expected}"),
-        None => message.chars().take(MAX_SHOWN_NAME_LEN).collect(),
-    }
+    parser.finish()
 }
 
 /// Removes the keys outside the `prefix` to prune, and returns their number. Fails if the prefix looks like an unset
@@ -112,8 +87,13 @@ pub fn restrict_to_prefix(keys: &mut PackedKeys, prefix: &str) -> Result<Option<
 }
 
 impl Collector {
-    fn is_too_large(&self) -> bool {
-        self.count > SharedStore::MAX_KEYS || self.bytes > SharedStore::MAX_BYTES
+    fn check_size(&self) -> Result<(), ImportError> {
+        if self.count > SharedStore::MAX_KEYS || self.bytes > SharedStore::MAX_BYTES {
+            let error =
+                SharedError::Full { max_keys: SharedStore::MAX_KEYS, max_bytes: SharedStore::MAX_BYTES };
+            return Err(ImportError::TooLarge(error));
+        }
+        Ok(())
     }
 
     fn add(&mut self, ImportedKeyBody { key, value, value_base64, flags, .. }: ImportedKeyBody) {
@@ -146,11 +126,6 @@ impl Collector {
     }
 
     fn finish(mut self) -> Result<PackedKeys, ImportError> {
-        if self.is_too_large() {
-            let error =
-                SharedError::Full { max_keys: SharedStore::MAX_KEYS, max_bytes: SharedStore::MAX_BYTES };
-            return Err(ImportError::TooLarge(error));
-        }
         let keys = std::mem::take(&mut self.keys);
         let mut sorted: Vec<_> = keys.iter().collect();
         sorted.sort_unstable();
@@ -163,31 +138,6 @@ impl Collector {
             return Err(ImportError::InvalidKeys { faults: self.faults, count: self.fault_count });
         }
         Ok(keys)
-    }
-}
-
-impl<'de, T: Deserialize<'de> + Into<ImportedKeyBody>> Deserialize<'de> for KeyList<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Self(Collector::default(), PhantomData))
-    }
-}
-
-impl<'de, T: Deserialize<'de> + Into<ImportedKeyBody>> Visitor<'de> for KeyList<T> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of keys")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
-        while let Some(item) = items.next_element::<T>()? {
-            self.0.add(item.into());
-            if self.0.is_too_large() {
-                while items.next_element::<IgnoredAny>()?.is_some() {}
-                break;
-            }
-        }
-        Ok(self)
     }
 }
 
@@ -223,16 +173,11 @@ fn may_be_plain_text(value: &str) -> bool {
     !value.contains('=') && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
 }
 
-impl From<ConsulEntry> for ImportedKeyBody {
-    fn from(entry: ConsulEntry) -> Self {
-        entry.0
-    }
-}
-
 impl ImportError {
     /// Returns what the user can do about the error.
     pub fn fix(&self) -> &'static str {
         match self {
+            Self::NotText { .. } => "encode it as UTF-8",
             Self::Malformed(_) => {
                 "pass the output of `tidings shared export` or `consul kv export`, or JSON such as \
                  {\"keys\": [{\"key\": \"color\", \"value\": \"green\"}]}; to store a settings file as one key, run \
@@ -253,6 +198,9 @@ impl ImportError {
 impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::NotText { line } => {
+                write!(f, "line {line} is not text in UTF-8, or in UTF-16 with a byte order mark")
+            }
             Self::Malformed(error) => write!(f, "it is not an export ({error})"),
             Self::HugeString { line } => {
                 write!(f, "line {line} has a string of megabytes, but a value holds at most 512 KiB")

@@ -12,6 +12,7 @@ pub use crate::types::delta::{Delta, DeltaSpan, Introduction};
 pub use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
 pub use crate::types::digest_entry::{DigestEntry, HeartbeatEntry, SketchCell};
 pub use crate::types::digest_summary::Summary;
+pub use crate::types::machine::is_same_machine;
 pub use crate::types::version::HeartbeatState;
 pub use crate::wire::field_codecs::{read_addresses, read_entry, write_addresses, write_entry};
 pub use crate::wire::health_notice::HealthNotice;
@@ -25,3 +26,9 @@ pub use crate::wire::padding::padding_to;
 pub use crate::wire::reader_writer::{Reader, Writer};
 pub use crate::wire::store_message::{StoreMessage, read_shared_entries, write_shared_entries};
 pub use crate::wire::transfer_section::{TransferRequest, TransferSection};
+
+/// Returns whether `gap` reports that messages have overtaken writes of shared keys, and not that any is missing.
+#[must_use]
+pub fn is_about_writes(gap: &crate::Gap) -> bool {
+    gap.is_about_writes
+}

@@ -256,6 +256,16 @@ mod enabled {
         ReceiptBeforeSave,
         /// Confirms a writer's whole store without pulling it. Violates S9 (a confirmed write is on two disks).
         ReceiptWithoutPull,
+        /// Resumes a pull from a draft, whatever its source has. Violates S15 (whole imports).
+        ResumesAnyDraft,
+        /// Delivers a message although the store lacks its publisher's writes. Violates S16 (writes before messages).
+        IgnoresWatermarks,
+        /// Delivers a message while its publisher's offers wait for a merge. Violates S16 (writes before messages).
+        IgnoresUnmergedOffers,
+        /// Delivers a message although its publisher's offers expired unseen. Violates S16 (writes before messages).
+        IgnoresMissedOffers,
+        /// Reports no gap when an overtaken write arrives. Violates S16 (writes before messages).
+        OmitsGapForLateWrite,
     }
 
     /// Enables `fault` for the current thread, replacing any earlier fault. `None` restores correct

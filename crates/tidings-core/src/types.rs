@@ -11,6 +11,7 @@ pub(crate) mod delta_chunk;
 pub(crate) mod digest_entry;
 pub(crate) mod digest_summary;
 pub(crate) mod key_value;
+pub(crate) mod machine;
 pub(crate) mod node_name;
 pub(crate) mod rng;
 pub(crate) mod shared;

@@ -1,12 +1,8 @@
-//! Decides which nodes run on one machine, and who can use an address on loopback.
+//! Decides which nodes can use an address on loopback.
 
 use std::net::IpAddr;
 
-/// Returns whether the nodes that advertise these two addresses run on one machine.
-#[must_use]
-pub fn is_same_machine(advertised: IpAddr, other_advertised: IpAddr) -> bool {
-    advertised.to_canonical() == other_advertised.to_canonical()
-}
+use tidings_core::internal::is_same_machine;
 
 /// Returns whether loopback addresses mean the same to the local node as to the node `owner`. They also do if `owner`
 /// itself advertises one, because the local node could not know it otherwise.

@@ -9,6 +9,7 @@ mod campaign;
 mod cluster_faults;
 mod crash_watch_faults;
 mod heavy_transfers;
+mod large_imports;
 mod scenario_generator;
 mod shared_writes;
 mod shrink;

@@ -23,6 +23,8 @@
 //! | S12 | whole topics (C1, C2) | a subscriber receives each message of a publisher at most once, and in order; a gap says how many messages are missing, and those were older than the retention, or their topic exceeded its equal share of the publisher's space (C5); a gap of unknown size occurs only if the publisher crashed, was forgotten, or had no capacity for the topic; at the end of the convergence phase, no message is missing without a gap |
 //! | S13 | the present shows (G5) | an announcement becomes visible within 300 ms, even if the node's disk fails or hangs |
 //! | S14 | replacements stay (G4) | a process that learned during startup that the previous holder of its name is gone never yields the name to an earlier incarnation |
+//! | S15 | whole changes (SK2, SK6) | a store that has one record of a write of shared keys has all of them, or newer ones, also when it is loaded from a disk |
+//! | S16 | writes before messages (C7) | a subscriber at a ready node receives a message only once the store has the publisher's earlier writes, or else gets a gap after ten seconds, and another when they arrive |
 //! | L1 | convergence | in the convergence phase, all running nodes hold the same state within R = 3 (log2 N + ln N) intervals; during faults, a node joins, and holds or rejects each owner's state, within R plus twice the time that the missing bytes need on its best path; its lookups show a changed registration within five intervals, whatever the backlog |
 //! | L2 | islands merge | within the same time, all running nodes know each other |
 //! | L3 | refutation | within the same time, all running nodes consider each other live |
@@ -68,6 +70,7 @@ mod replication_progress;
 mod resource_bounds;
 mod shared_keys;
 mod topic_delivery;
+mod write_order;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -89,7 +92,7 @@ use replicas::ObservedMember;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)] // The table in the module documentation describes each variant.
 #[rustfmt::skip]
-pub enum Promise { S1, S2, S3, S4, S5, S6, S7, S8, S9, S10, S11, S12, S13, S14, L1, L2, L3, L4, L5, L6, F1, F2, F3, F4, F5, F6, B1, B2, B3, B5 }
+pub enum Promise { S1, S2, S3, S4, S5, S6, S7, S8, S9, S10, S11, S12, S13, S14, S15, S16, L1, L2, L3, L4, L5, L6, F1, F2, F3, F4, F5, F6, B1, B2, B3, B5 }
 
 impl fmt::Display for Promise {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

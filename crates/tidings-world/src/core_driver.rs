@@ -63,7 +63,7 @@ impl Simulation {
                 core.limit_named_tombstones(count);
             }
             if let Some(checker) = &mut self.checker {
-                checker.on_shared_boot(node_index, &core, &self.nodes);
+                checker.on_shared_boot(self.now, node_index, &core, &self.nodes);
             }
         }
         let node = &mut self.nodes[node_index.0];

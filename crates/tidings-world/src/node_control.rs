@@ -461,6 +461,24 @@ impl Simulation {
         new_node
     }
 
+    /// Starts a new node on the machine of the node `host`, that is, at another port of its IP address.
+    ///
+    /// # Panics
+    /// If the name or the configuration is invalid.
+    pub fn start_beside(
+        &mut self,
+        host: NodeIndex,
+        name: &str,
+        config: Config,
+        seeds: &[NodeIndex],
+    ) -> NodeIndex {
+        let new_node = self.add_node(name, config, seeds);
+        let port = u16::try_from(10_000 + new_node.0).expect("a machine has ports for its nodes");
+        self.move_to_address(new_node, SocketAddr::new(self.address(host).ip(), port));
+        self.boot(new_node);
+        new_node
+    }
+
     /// Makes traffic for a node's address reach that node again. Call this after stopping another node that
     /// had taken over the address.
     pub fn reclaim_address(&mut self, node_index: NodeIndex) {

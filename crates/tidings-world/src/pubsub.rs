@@ -69,6 +69,7 @@ impl Simulation {
             if let Some(checker) = &mut self.checker {
                 let config = &self.nodes[node_index.0].config;
                 checker.on_publish(self.now, node_index, &topic, seq, value, config);
+                checker.on_publish_after_writes(self.now, node_index, &self.nodes, (&topic, seq));
             }
         }
         self.mark_node_for_recheck(node_index);
@@ -217,7 +218,15 @@ impl Simulation {
                 }
                 _ => {}
             }
-            if let Some(checker) = &mut self.checker {
+            let reader = (subscriber_index, subscription.reader.topic());
+            if let Some(checker) = &mut self.checker
+                && !checker.check_write_order(
+                    self.now,
+                    reader,
+                    (node_index, &self.nodes),
+                    (publisher, &delivery),
+                )
+            {
                 let is_forgotten = core.replica(publisher).is_none();
                 checker.on_delivery(self.now, subscriber_index, publisher, &delivery, is_forgotten);
             }

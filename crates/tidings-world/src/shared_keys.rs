@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use tidings_core::{
     Gossiper, NameHash, SharedBatch, SharedEntry, SharedError, SharedRecord, SharedStore, SharedWriteId,
+    SharedWriter, Time,
 };
 
 use crate::event_queue::SimEvent;
@@ -112,7 +113,22 @@ impl Simulation {
         node_index: NodeIndex,
         writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
     ) -> Result<SharedWriteId, SharedError> {
-        self.submit_shared(node_index, writes).map(|(id, _)| id)
+        self.submit_shared(node_index, Gossiper::shared_writer, writes).map(|(id, _)| id)
+    }
+
+    /// Like [`write_shared_batch`](Self::write_shared_batch), but as an [import](Gossiper::shared_importer).
+    ///
+    /// # Errors
+    /// Fails like [`Gossiper::submit_shared`].
+    ///
+    /// # Panics
+    /// If the node is down.
+    pub fn import_shared<'a>(
+        &mut self,
+        node_index: NodeIndex,
+        writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
+    ) -> Result<SharedWriteId, SharedError> {
+        self.submit_shared(node_index, Gossiper::shared_importer, writes).map(|(id, _)| id)
     }
 
     /// Makes a node set the shared key `name`, or delete it if `value` is `None`.
@@ -128,26 +144,32 @@ impl Simulation {
         name: &str,
         value: Option<&[u8]>,
     ) -> Result<Option<SharedRecord>, SharedError> {
-        Ok(self.submit_shared(node_index, [(name, value)])?.1.records().next().cloned())
+        Ok(self
+            .submit_shared(node_index, Gossiper::shared_writer, [(name, value)])?
+            .1
+            .records()
+            .next()
+            .cloned())
     }
 
     fn submit_shared<'a>(
         &mut self,
         node_index: NodeIndex,
+        new_writer: fn(&Gossiper, Time) -> Result<SharedWriter, SharedError>,
         writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>)>,
     ) -> Result<(SharedWriteId, SharedBatch), SharedError> {
         let node = &mut self.nodes[node_index.0];
         let now = node.local_time(self.now);
         let core = node.core_mut().expect("the node is up");
         let writes = writes.into_iter().map(|(name, value)| (name, value, 0));
-        let batch = core.shared_writer(now).and_then(|writer| writer.write(writes));
+        let batch = new_writer(core, now).and_then(|writer| writer.write(writes));
         let result = batch.and_then(|batch| Ok((core.submit_shared(now, &batch)?, batch)));
         let outcome = result.as_ref().map(|(_, batch)| {
             (batch.len(), batch.records().next().map(|record| (record.name(), record.stamp())))
         });
         self.trace.record_event_as_text(self.now, node_index, format_args!("shared write: {outcome:?}"));
         if let (Some(checker), Ok((id, batch))) = (&mut self.checker, &result) {
-            checker.on_shared_write(self.now, node_index, *id, batch);
+            checker.on_shared_write(self.now, node_index, &self.nodes, *id, batch);
         }
         self.mark_node_for_recheck(node_index);
         self.drain_core_output(node_index);

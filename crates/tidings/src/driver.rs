@@ -467,9 +467,12 @@ impl Driver {
         self.review_seeds_if_due();
         self.emit_events();
         self.sync_maintenance_if_due();
+        self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);
+        // A subscriber must find the writes before its message in the snapshot.
+        let has_shared_change = self.shared_keys.flush(&mut self.core);
         let now = self.clock.now();
         self.update_snapshot_addresses();
-        self.subscriptions.notify_subscribers(&mut self.core, now);
+        self.subscriptions.notify_subscribers(&mut self.core, now, has_shared_change);
         self.subscriptions.dispatch_queries(&mut self.core, now, &self.command_sender);
         self.replies.queries.dispatch_replies(&mut self.core, now);
         self.state_saver().start_next_save();
@@ -486,8 +489,6 @@ impl Driver {
                 Transmit::Close { stream } => self.network.streams.close(stream),
             }
         }
-        self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);
-        self.shared_keys.flush(&mut self.core);
         self.stats.shared_warnings.sample(&self.core);
         self.network.start_port_checks(&mut self.core, self.fault_injector.as_deref());
         self.replies.complete_pending_writes(&self.core);

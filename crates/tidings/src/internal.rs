@@ -50,7 +50,7 @@ pub mod shared {
     pub use crate::shared::node_methods::saved_map;
     pub use crate::shared::packed_keys::{PackedKeys, import_packed, preview_import};
     pub use crate::shared::scope::SharedScope;
-    pub use crate::shared::scoped_reads::{history, peek, ready_store, scope_changed};
+    pub use crate::shared::scoped_reads::{history, is_overgrown, peek, ready_store, scope_changed};
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;
     pub use crate::shared::writing::{delete_starting_with, effects};

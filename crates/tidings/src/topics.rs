@@ -328,7 +328,7 @@ impl Subscriptions {
     }
 
     /// Wakes the subscriptions for which the core has new messages, and forgets those that were dropped.
-    pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper, now: Time) {
+    pub(crate) fn notify_subscribers(&mut self, core: &mut Gossiper, now: Time, has_shared_change: bool) {
         while let Some((publisher, topic)) = core.poll_topic_update() {
             let is_affected =
                 |subscribed_topic: &Topic| topic.as_ref().is_none_or(|topic| topic == subscribed_topic);
@@ -344,7 +344,7 @@ impl Subscriptions {
             }
             self.by_topic.retain(|_, subscribers| !subscribers.is_empty());
         }
-        if now.moment.since(self.tidied_at) >= core.config().interval / 2 {
+        if has_shared_change || now.moment.since(self.tidied_at) >= core.config().interval / 2 {
             self.tidied_at = now.moment;
             for Subscriber { inbox, wakeup } in self.by_topic.values().flatten() {
                 if lock_inbox(inbox).tidy(core, now) {

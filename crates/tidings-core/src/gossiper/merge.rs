@@ -252,6 +252,9 @@ impl Gossiper {
         self.rumor_handler().queue_rumor(now, &previous_digest_entry, from);
         self.health_notice_handler().update_health_view(id, delta.entries.iter().map(|(key, _)| key));
         self.dispatch_changes(now, id, changes);
+        if let Some(shared) = &mut self.programs.shared {
+            shared.on_delta(&self.cluster, previous_digest_entry, delta, now.moment);
+        }
         let has_departed = self.cluster.endpoint(id).is_some_and(|endpoint| endpoint.has_departed());
         if has_departed && self.cluster.member_state(id) != Some(MemberState::Departed) {
             self.detection_handler(now).on_leave(id);

@@ -39,6 +39,8 @@ enum ProgramKey<'a> {
     SharedRecord,
     /// A key in which the node states its role for the shared keys.
     SharedRole,
+    /// The key in which the node publishes its watermark.
+    SharedMarker,
 }
 
 impl<'a> ProgramKey<'a> {
@@ -47,6 +49,7 @@ impl<'a> ProgramKey<'a> {
     fn parse(key: &'a Key) -> Option<Self> {
         match key.as_str() {
             Key::NODE_DESCRIPTION_KEY => Some(Self::Description),
+            Key::SHARED_MARKER_KEY => Some(Self::SharedMarker),
             _ if key.is_publication() => Some(Self::Publication),
             key_text if key_text.starts_with(Key::TOPIC_SEQUENCE_PREFIX) => {
                 Topic::from_key(key).map(Self::Topic)
@@ -97,6 +100,9 @@ impl Gossiper {
                 Some(ProgramKey::Publication) => {
                     if let Some(publication) = &value {
                         self.programs.topics.on_publication_stored(id, publication);
+                        if let Some(shared) = &mut self.programs.shared {
+                            shared.on_publication(id);
+                        }
                     }
                 }
                 Some(ProgramKey::Topic(topic)) => self.programs.topics.record_publication(id, topic),
@@ -107,15 +113,21 @@ impl Gossiper {
                 Some(ProgramKey::RequestOutcomes(requester)) => {
                     self.program_kernel(now).on_acknowledgement_changed(id, requester, value.as_ref());
                 }
-                Some(ProgramKey::SharedRecord | ProgramKey::SharedRole) if id == self.cluster.local_id() => {}
+                Some(ProgramKey::SharedRecord | ProgramKey::SharedRole | ProgramKey::SharedMarker)
+                    if id == self.cluster.local_id() => {}
                 Some(ProgramKey::SharedRecord) => {
                     if let Some((shared, value)) = self.programs.shared.as_mut().zip(value) {
-                        shared.on_record(key, value);
+                        shared.on_record(id, key, value);
                     }
                 }
                 Some(ProgramKey::SharedRole) => {
                     if let Some(shared) = &mut self.programs.shared {
                         shared.on_announcement(&self.cluster, id);
+                    }
+                }
+                Some(ProgramKey::SharedMarker) => {
+                    if let Some(shared) = &mut self.programs.shared {
+                        shared.on_marker(id, value.as_ref());
                     }
                 }
                 None => {}

@@ -125,19 +125,24 @@ impl Gossiper {
     pub(super) fn receive_transfer_report(&mut self, received: &DatagramMetadata, section: TransferSection) {
         let &DatagramMetadata { now, source_address: from, sender, .. } = received;
         match section {
-            TransferSection::Progress(progress) => self.fetch_server().receive_progress(received, progress),
-            // A wait starts a search for other sources, which a stranger must not be able to cause.
-            TransferSection::Wait { fetch, delay }
-                if self.address_validator.is_validated(from, now.moment) =>
-            {
-                self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
+            TransferSection::Progress(progress) => {
+                self.fetch_server().receive_progress(received, progress);
+                self.with_store_link(|shared, link| shared.on_progress(sender.id, progress.fetch, link.now));
+            }
+            TransferSection::Wait { fetch, delay } => {
+                // A wait starts a search for other sources, which a stranger must not be able to cause. A stranger
+                // cannot guess the ID of a pull.
+                if self.address_validator.is_validated(from, now.moment) {
+                    self.transfers.receive_wait(&mut self.rng, now, sender.id, fetch, delay);
+                }
+                self.with_store_link(|shared, link| shared.on_busy(link, fetch));
             }
             TransferSection::Store(message) => {
                 self.with_store_link(|shared, link| {
                     shared.on_datagram(link, (sender.id, from), message.0, now.wall);
                 });
             }
-            TransferSection::Wait { .. } | TransferSection::Chunk(_) | TransferSection::Congested => {}
+            TransferSection::Chunk(_) | TransferSection::Congested => {}
         }
     }
 

@@ -5,7 +5,9 @@
 
 mod announcement;
 mod anti_entropy;
+mod claims;
 mod confirmations;
+mod draft;
 mod gossiper_methods;
 mod history;
 mod merges;
@@ -14,15 +16,17 @@ mod page_fetch;
 mod page_server;
 mod pull;
 mod readiness;
-mod reassembly;
 mod receive;
 mod saves;
+mod sources;
 mod status;
 mod step;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod watermark;
 mod write_methods;
+mod write_order;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,24 +35,29 @@ use self::announcement::{Announcement, Header};
 use self::anti_entropy::AntiEntropy;
 use self::confirmations::{Confirmations, Write};
 pub use self::history::{SharedChange, SharedHistory};
-use self::merges::{Merge, Merges, Origin, SLICE_LEN};
+use self::merges::{CompletedPull, Merge, Merges, Origin, SLICE_LEN};
 use self::offers::{MAX_OFFER_BYTES, MAX_OFFERED_VALUE_LEN, Offers};
 use self::page_server::PageServer;
 use self::readiness::Readiness;
-use self::reassembly::Reassembly;
 use self::saves::Saves;
 pub use self::saves::SharedSave;
 pub use self::status::{SharedStatus, SharedUpdate, SharedWriteId, SharedWriteState};
 use self::survey::{Peer, Survey};
+use self::watermark::Watermark;
+use self::write_order::WriteOrder;
 use crate::protocol::lifecycle::join_progress::JoinStage;
+use crate::protocol::transfer::reassembly::Reassembly;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::delta::Delta;
+use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Key, Value};
-use crate::types::node_name::NodeId;
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::shared::entry::SharedEntry;
 use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{MAX_NAMED_TOMBSTONES, SharedStore};
 use crate::types::time::{Moment, Time};
+use crate::types::version::Version;
 use crate::wire::store_message::WriteRange;
 
 /// The gossip intervals within which a cluster nearly always contacts a seed that has restarted.
@@ -74,6 +83,10 @@ pub(crate) struct Participant {
     offers: Offers,
     /// The records that this node has written during the current call, in groups that have to arrive together.
     unoffered: Vec<Vec<SharedRecord>>,
+    /// Whether it has also made a write that is too large for an offer.
+    has_large_write: bool,
+    watermark: Watermark,
+    order: WriteOrder,
     /// The offers that have arrived during the current call.
     arrivals: Vec<SharedEntry>,
     /// The pushes of which pieces are missing, by sender and checksum.
@@ -109,13 +122,14 @@ struct Circumstances {
 }
 
 impl Participant {
-    fn new(config: &Config, saved: Option<SharedStore>, random: u64, now: Time) -> Self {
+    fn new(config: &Config, id: NodeId, saved: Option<SharedStore>, random: u64, now: Time) -> Self {
         let has_lost_map = saved.is_none();
         let mut store = saved.unwrap_or_default();
         store.count_indexes_from(now.wall);
         let founder_wait = (FOUNDER_WAIT_INTERVALS * config.interval).min(MAX_FOUNDER_WAIT);
         Self {
             readiness: Readiness::new(!store.is_empty(), has_lost_map, now.moment + founder_wait),
+            watermark: Watermark::new(store.watermark(id), now.moment),
             store,
             merges: Merges::new(now.wall),
             next_slice_at: None,
@@ -125,6 +139,8 @@ impl Participant {
             confirmations: Confirmations::new(random),
             offers: Offers::new(now.moment),
             unoffered: Vec::new(),
+            has_large_write: false,
+            order: WriteOrder::default(),
             arrivals: Vec::new(),
             pushes: BTreeMap::new(),
             owed_receipts: Vec::new(),
@@ -143,14 +159,61 @@ impl Participant {
         }
     }
 
-    /// Takes in a record that a peer offers (SK4).
-    pub(crate) fn on_record(&mut self, key: Key, value: Value) {
+    /// Takes in a record that the peer `id` offers (SK4).
+    pub(crate) fn on_record(&mut self, id: NodeId, key: Key, value: Value) {
         self.arrivals.extend(SharedRecord::decode(key, value).map(SharedEntry::from));
+        self.order.unmerged.insert(id);
+    }
+
+    /// Checks whether the applied `delta` shows that offers have come and gone since this node was at `previous`.
+    pub(crate) fn on_delta(&mut self, cluster: &Cluster, previous: DigestEntry, delta: &Delta, now: Moment) {
+        // Any other node has yet to pull the whole store.
+        if !self.readiness.is_ready_holder() {
+            return;
+        }
+        let is_same_run = previous.generation == delta.generation;
+        let seen = if is_same_run { previous.max } else { Version(0) };
+        let has_expired_offer = delta.entries.iter().any(|(key, entry)| {
+            entry.value.is_none()
+                && entry.version > seen
+                && key.as_str().starts_with(Key::SHARED_RECORD_PREFIX)
+        });
+        let may_have_collected_offer = is_same_run
+            && delta.gc > seen
+            && self.peers.get(&delta.owner).is_some_and(|peer| peer.mark.is_some());
+        if (has_expired_offer || may_have_collected_offer)
+            && let Some(endpoint) = cluster.endpoint(delta.owner)
+        {
+            let mut publications = endpoint.replica().entries_with_prefix(Key::PUBLICATION_PREFIX);
+            self.order.on_missed_offer(
+                delta.owner,
+                publications.any(|(_, entry)| entry.value.is_some()),
+                now,
+            );
+        }
+    }
+
+    pub(crate) fn on_marker(&mut self, id: NodeId, marker: Option<&Value>) {
+        self.order.on_marker(id, marker);
+    }
+
+    pub(crate) fn on_publication(&mut self, id: NodeId) {
+        self.order.on_message(id);
+    }
+
+    /// Returns the stamp that this node's messages carry.
+    pub(crate) fn own_watermark(&self) -> u64 {
+        self.watermark.stamp
+    }
+
+    /// Returns the watermark up to which the store has the writes of the peer `id`, or `None` if it may lack any.
+    pub(crate) fn written_through(&self, id: NodeId) -> Option<u64> {
+        self.order.written_through(id, &self.store)
     }
 
     /// Reads again what the peer `id` says about itself.
     pub(crate) fn on_announcement(&mut self, cluster: &Cluster, id: NodeId) {
-        self.forget_node(id);
+        self.has_stale_survey = true;
         let Some(endpoint) = cluster.endpoint(id) else { return };
         let announcement = Announcement::read(endpoint.replica());
         self.peers.insert(id, announcement);
@@ -162,6 +225,7 @@ impl Participant {
 
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.peers.remove(&id);
+        self.order.forget_node(id);
         self.has_stale_survey = true;
     }
 
@@ -190,6 +254,9 @@ impl Participant {
             budget = remaining;
             self.advance_merge(now);
         }
+        if self.merges.is_idle() {
+            self.order.unmerged.clear();
+        }
     }
 
     /// Does one slice of a large merge or of a compaction. Only timers call this, so that a burst of messages does
@@ -211,32 +278,67 @@ impl Participant {
 
     fn advance_merge(&mut self, now: Time) {
         let Some(merge) = self.merges.advance(&mut self.store, &mut self.saves, now.wall) else { return };
-        let Merge { origin, has_changed_store, has_refused_entry, .. } = merge;
+        let Merge { origin, has_changed_store, has_refused_entry, is_too_large, .. } = merge;
         if has_changed_store {
             self.unsettled_at = now.moment;
             self.has_news = true;
         }
-        if !self.readiness.is_ready_holder() || self.merges.has_overflowed {
+        if !self.readiness.is_ready_holder() {
             self.reviewed_in = None;
         }
         match origin {
             Origin::Own(writes) => self.on_writes_applied(writes),
-            Origin::Peer { id, receipt, is_pull, completes_store } if !has_refused_entry => {
-                self.anti_entropy.has_change_to_announce |= is_pull && has_changed_store;
-                self.readiness.has_whole_copy |= completes_store;
-                if let Some(writes) = receipt {
-                    self.owe_receipt(id, writes);
-                }
+            Origin::Pull(pull) if is_too_large => {
+                self.anti_entropy.sources.on_refused(
+                    pull.source,
+                    pull.digest,
+                    self.store.digest(),
+                    now.moment,
+                );
+                // A holder has to serve what it has, or nobody could delete keys.
+                self.readiness.has_whole_copy |= pull.is_whole && self.readiness.is_holder();
+                self.has_news = true;
             }
-            Origin::Peer { .. } | Origin::Other => {}
+            _ if is_too_large || has_refused_entry => {}
+            Origin::Pull(pull) => self.on_pull_merged(pull, has_changed_store),
+            Origin::Push { writer, writes } => self.owe_receipt(writer, writes),
+            Origin::Other | Origin::Watermark => {}
         }
+    }
+
+    fn on_pull_merged(&mut self, pull: CompletedPull, has_changed_store: bool) {
+        self.anti_entropy.has_change_to_announce |= has_changed_store;
+        self.readiness.has_whole_copy |= pull.is_whole;
+        self.has_news |= self.order.on_pull_merged(&pull);
+        self.retain_refusals(|id| id != pull.source);
+        if let Some(writes) = pull.receipt {
+            self.owe_receipt(pull.source, writes);
+        }
+    }
+
+    fn retain_refusals(&mut self, counts: impl Fn(NodeId) -> bool) {
+        let was_overgrown = self.is_overgrown();
+        self.anti_entropy.sources.retain_refusals(counts);
+        self.has_news |= was_overgrown != self.is_overgrown();
+    }
+
+    fn is_overgrown(&self) -> bool {
+        self.anti_entropy.sources.has_refusals()
+    }
+
+    /// Spreads the writes that have just taken effect by anti-entropy, because gossip does not carry them.
+    fn on_unoffered_write(&mut self, own_name: &NodeName, now: Time) {
+        self.anti_entropy.has_change_to_announce = true;
+        let watermark = self.watermark.raise(own_name, &self.store, now.wall);
+        self.merges.push(vec![watermark.into()], Origin::Watermark);
+        self.merge_small(now);
     }
 
     fn on_writes_applied(&mut self, writes: Vec<Write>) {
         let batches = || writes.iter().map(|write| &write.batch);
         let len: usize = batches().map(|batch| batch.encoded_len).sum();
         if len > MAX_OFFER_BYTES || batches().any(|batch| batch.max_value_len > MAX_OFFERED_VALUE_LEN) {
-            self.anti_entropy.has_change_to_announce = true;
+            self.has_large_write = true;
         } else if len > 0 {
             self.unoffered.push(batches().flat_map(|batch| batch.records().cloned()).collect());
         }
@@ -255,10 +357,13 @@ impl Participant {
             self.has_news = true;
         }
         let writes = self.saves.finish(is_saved, retry_at);
-        if !is_saved {
-            self.confirmations.on_save_failed();
-        } else if !writes.is_empty() {
+        if writes.is_empty() {
+            return;
+        }
+        if is_saved {
             self.merges.push_own(writes);
+        } else {
+            self.confirmations.on_save_failed();
         }
     }
 

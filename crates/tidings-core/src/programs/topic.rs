@@ -117,6 +117,8 @@ pub struct Publication {
     /// The message's payload.
     pub value: Value,
     pub(crate) cursor: DeliveryCursor,
+    /// See [`PublicationEntry::watermark`].
+    pub(crate) watermark: u64,
 }
 
 /// A summary of one node's publications on one topic, based on the local replica of that node.
@@ -209,6 +211,8 @@ pub(crate) struct PublicationEntry {
     pub value: Value,
     /// Whether the publisher made room for this publication by dropping one within its retention time.
     pub has_displaced_another: bool,
+    /// The stamp that a store has once it has the publisher's earlier large writes of shared keys, or 0.
+    pub watermark: u64,
 }
 
 impl PublicationEntry {
@@ -229,8 +233,11 @@ impl PublicationEntry {
         writer.write_varint(saturating_millis(self.ttl));
         writer.write_varint(self.published_at.0);
         writer.write_length_prefixed(self.value.as_bytes());
-        if self.has_displaced_another {
-            writer.write_varint(Self::DISPLACED_FLAG);
+        if self.has_displaced_another || self.watermark > 0 {
+            writer.write_varint(if self.has_displaced_another { Self::DISPLACED_FLAG } else { 0 });
+        }
+        if self.watermark > 0 {
+            writer.write_varint(self.watermark);
         }
         Value::from(writer.into_bytes())
     }
@@ -240,8 +247,9 @@ impl PublicationEntry {
         let header = Self::decode_header(reader)?;
         let value = Value::from(reader.read_length_prefixed()?);
         let has_displaced_another = reader.read_varint().is_ok_and(|flags| flags & Self::DISPLACED_FLAG != 0);
+        let watermark = reader.read_varint().unwrap_or(0);
         // Trailing bytes are ignored, because later releases may add fields.
-        Ok(Self { value, has_displaced_another, ..header })
+        Ok(Self { value, has_displaced_another, watermark, ..header })
     }
 
     /// Returns the topic name of an encoded publication, without decoding the rest or allocating.
@@ -266,6 +274,7 @@ impl PublicationEntry {
             published_at,
             value: Value::from(""),
             has_displaced_another: false,
+            watermark: 0,
         })
     }
 

@@ -96,6 +96,8 @@ impl Key {
     pub(crate) const SHARED_ROLE_PREFIX: &'static str = "tidings/map/";
     /// The key that marks a node as a holder of the shared keys.
     pub(crate) const SHARED_HOLDER_KEY: &'static str = "tidings/map/held";
+    /// The key in which a node publishes its watermark.
+    pub(crate) const SHARED_MARKER_KEY: &'static str = "tidings/map/written";
 
     /// Returns whether this key holds a published message.
     pub(crate) fn is_publication(&self) -> bool {

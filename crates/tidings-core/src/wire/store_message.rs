@@ -48,10 +48,12 @@ pub(crate) enum StoreBody {
         pull: u64,
         cookie: u64,
     },
-    /// The sender serves too many pulls to take `pull`.
+    /// The sender has no place for `pull`.
     Busy {
         pull: u64,
     },
+    /// The sender is making a large pull from another machine, which the nodes of its own need not repeat.
+    Claim,
 }
 
 /// The writes of one node whose numbers are above `after`, up to `last`.
@@ -111,6 +113,17 @@ pub(crate) struct StorePiece {
 impl PageRequest {
     pub(crate) fn token(&self) -> u64 {
         self.pull.wrapping_add(self.step)
+    }
+}
+
+impl Page {
+    /// The size of a child's digits and digest, at the usual depths.
+    pub(crate) const CHILD_LEN: usize = 12;
+
+    /// Returns the approximate size of the page before compression.
+    pub(crate) fn content_len(&self) -> usize {
+        self.entries.iter().map(SharedEntry::encoded_len).sum::<usize>()
+            + Self::CHILD_LEN * self.children.len()
     }
 }
 
@@ -199,6 +212,10 @@ impl StoreBody {
                 out.write_u8(KIND_BUSY);
                 out.write_u64(*pull);
             }
+            Self::Claim => {
+                out.write_u8(KIND_BUSY);
+                out.write_u64(0);
+            }
         }
     }
 
@@ -228,7 +245,10 @@ impl StoreBody {
                 bytes: reader.read_bytes(reader.len())?.to_vec(),
             }),
             KIND_RETRY => Self::Retry { pull: reader.read_u64()?, cookie: reader.read_u64()? },
-            KIND_BUSY => Self::Busy { pull: reader.read_u64()? },
+            KIND_BUSY => match reader.read_u64()? {
+                0 => Self::Claim,
+                pull => Self::Busy { pull },
+            },
             _ => return Err(WireError::Malformed("an unknown kind of store message")),
         })
     }

@@ -27,16 +27,6 @@ pub(crate) async fn read_body_within(body: Body, max_bytes: usize) -> Option<Byt
     to_bytes(check_declared_length(body, max_bytes)?, max_bytes).await.ok()
 }
 
-/// Like [`read_body_within`], but copies each chunk as it arrives, instead of all of them at the end.
-pub(super) async fn read_large_body(body: Body, max_bytes: usize) -> Option<Vec<u8>> {
-    let mut chunks = check_declared_length(body, max_bytes)?.into_data_stream();
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunks.next().await {
-        bytes.extend_from_slice(&chunk.ok().filter(|chunk| bytes.len() + chunk.len() <= max_bytes)?);
-    }
-    Some(bytes)
-}
-
 /// Reads the whole `body`.
 ///
 /// # Errors
@@ -70,7 +60,7 @@ fn too_large(fix: &str) -> Problem {
 }
 
 /// Returns `body`, unless its `Content-Length` exceeds `max_bytes`.
-fn check_declared_length(body: Body, max_bytes: usize) -> Option<Body> {
+pub(super) fn check_declared_length(body: Body, max_bytes: usize) -> Option<Body> {
     let declared_bytes = body.size_hint().lower();
     if declared_bytes <= max_bytes as u64 {
         return Some(body);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidings_core::{Mode, Rng, RumorSpread, RumorStopRule};
 
 use super::cluster_faults::ClusterFault;
-use super::{crash_watch_faults, heavy_transfers, stress_scenarios, uneven_link_faults};
+use super::{crash_watch_faults, heavy_transfers, large_imports, stress_scenarios, uneven_link_faults};
 use tidings_world::DiskAfterCrash;
 use tidings_world::scenario::{
     Action, Scenario, Step, StreamFaultKind, Topology, WritePrecondition, defaults,
@@ -27,10 +27,12 @@ const SMALL_DATAGRAM_BUDGET: u32 = 32;
 /// Most scenarios have random writes and faults, and some of those also have legacy nodes, service registrations,
 /// small budgets, or a final transfer over uneven links. One seed in 25 instead gives a scenario in which nodes fail
 /// while the others are under stress. From seed 10,000 on, another one in 25 moves a large state over bad links.
-/// From seed 9,000,000 on, half of the other scenarios have shared keys.
+/// From seed 9,000,000 on, half of the other scenarios have shared keys. From seed 10,000,000 on, a further one in 25
+/// imports them over bad links.
 #[must_use]
 pub fn generate_scenario(seed: u64) -> Scenario {
-    if let Some(scenario) = stress_scenarios::generate(seed).or_else(|| heavy_transfers::generate(seed)) {
+    let generators = [stress_scenarios::generate, heavy_transfers::generate, large_imports::generate];
+    if let Some(scenario) = generators.iter().find_map(|generate| generate(seed)) {
         return scenario;
     }
     let mut scenario = random_writes_and_faults(seed);

@@ -544,6 +544,7 @@ impl Simulation {
         let now = self.now;
         if let Some(checker) = &mut self.checker {
             checker.check_subscribers_caught_up(now, &running);
+            checker.check_gaps_after_late_writes(now, &self.nodes);
         }
         let groups = self.groups_required_to_converge();
         for (node_index, group) in

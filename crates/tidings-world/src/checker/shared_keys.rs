@@ -18,12 +18,14 @@ use tidings_core::{
     SharedWriteState,
 };
 
+use super::write_order::WriteOracle;
 use super::{Checker, Promise, max_convergence_rounds};
 use crate::shared_keys::{Rank, Records, rank};
 use crate::sim_node::{NodeIndex, SimNode};
 use crate::simulation::Simulation;
 
 const HOLDER_KEY: &str = "tidings/map/held";
+const WATERMARK_PREFIX: &str = "tidings/writer/";
 /// The changes that may have to spread one after another: a holder's mark, the stores of unready nodes and their
 /// digests, readiness, and what a node brings back from its disk. Periodic digests are slower than gossip.
 const MAX_SUCCESSIVE_CHANGES: u32 = 7;
@@ -35,6 +37,7 @@ pub(super) struct SharedOracle {
     /// All that each node has ever had on its disk or, if it has none, in its memory.
     stored: BTreeMap<NodeIndex, Records>,
     loaded: BTreeMap<(NodeId, Generation), Records>,
+    pub order: WriteOracle,
 }
 
 #[derive(Debug, Default)]
@@ -47,8 +50,18 @@ struct Process {
 }
 
 impl Checker {
-    pub(crate) fn on_shared_boot(&mut self, node_index: NodeIndex, core: &Gossiper, nodes: &[SimNode]) {
+    pub(crate) fn on_shared_boot(
+        &mut self,
+        now: Moment,
+        node_index: NodeIndex,
+        core: &Gossiper,
+        nodes: &[SimNode],
+    ) {
         let map = Records::of(core);
+        if let Some(record) = self.shared.order.find_partial_write(&Records::default(), &map).cloned() {
+            let description = format_args!("the node has saved a write without {}", record.name());
+            self.record_violation(Promise::S15, now, node_index, description);
+        }
         self.shared.loaded.insert((core.name().id(), core.generation()), map.clone());
         self.shared.stored.entry(node_index).or_default().merge(map.iter());
         self.shared.processes.retain(|other, _| nodes[other.0].core.is_some());
@@ -63,9 +76,11 @@ impl Checker {
         &mut self,
         now: Moment,
         node_index: NodeIndex,
+        nodes: &[SimNode],
         id: SharedWriteId,
         batch: &SharedBatch,
     ) {
+        self.shared.order.on_write(node_index, nodes, id, batch);
         for entry in batch.records().cloned().map(SharedEntry::from) {
             self.shared.written.insert((entry.hash(), rank(&entry)));
             let process = self.shared.processes.entry(node_index).or_default();
@@ -103,8 +118,19 @@ impl SharedOracle {
         if let Some(record) = map.first_missing(&previous) {
             return Err((Promise::S2, format!("the node has lost {record:?}")));
         }
-        if let Some(record) = map.iter().find(|entry| !self.written.contains(&(entry.hash(), rank(entry)))) {
+        let is_watermark = |entry: &SharedEntry| {
+            entry
+                .record()
+                .is_some_and(|record| record.is_deleted() && record.name().starts_with(WATERMARK_PREFIX))
+        };
+        let is_invented = |entry: &&SharedEntry| {
+            !self.written.contains(&(entry.hash(), rank(entry))) && !is_watermark(entry)
+        };
+        if let Some(record) = map.iter().find(is_invented) {
             return Err((Promise::S1, format!("the node has {record:?}, which nobody wrote")));
+        }
+        if let Some(record) = self.order.find_partial_write(&previous, map) {
+            return Err((Promise::S15, format!("the node has a write without {}", record.name())));
         }
         if !core.config().durable {
             self.stored.entry(node_index).or_default().merge(map.iter());

@@ -344,12 +344,28 @@ impl Checker {
     /// Records that a subscriber has resumed its subscription at the node `node_index`. `None` means that the
     /// subscriber's node has crashed.
     pub(crate) fn on_resubscribe(&mut self, subscriber_index: usize, node_index: Option<NodeIndex>) {
+        self.reset_write_order(subscriber_index);
         let subscriber = &mut self.topic_oracle.subscribers[subscriber_index];
         subscriber.node_index = node_index;
         // The new node may forget a publisher without having seen its departure.
         for progress in subscriber.progress_by_publisher.values_mut() {
             progress.has_read_departure = false;
         }
+    }
+
+    pub(super) fn subscriber_node(&self, subscriber_index: usize) -> Option<NodeIndex> {
+        self.topic_oracle.subscribers[subscriber_index].node_index
+    }
+
+    /// Returns the number of the last message that a subscriber has had from `publisher`, or 0.
+    pub(super) fn last_read_seq(&self, subscriber_index: usize, publisher: NodeId) -> u64 {
+        let subscriber = &self.topic_oracle.subscribers[subscriber_index];
+        let last_read = || {
+            let index =
+                subscriber.progress_by_publisher.get(&publisher)?.next_publication_index.checked_sub(1)?;
+            self.topic_oracle.publications.get(&(subscriber.topic.clone(), publisher))?.get(index)
+        };
+        last_read().map_or(0, |publication| publication.seq)
     }
 
     /// Records that a subscriber has resumed from a position that its node's clock finds older than `forget_after`.

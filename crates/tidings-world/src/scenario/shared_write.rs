@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::runner::ScenarioRunner;
 use super::serde_duration;
+use crate::ballast::ballast;
 use crate::sim_node::NodeIndex;
 
 /// A write of a shared key. It has no effect if its node is down, paused or not ready.
@@ -33,10 +34,14 @@ impl ScenarioRunner<'_> {
         let is_running =
             self.sim.nodes.get(write.node).is_some_and(|node| node.core.is_some() && node.pause.is_none());
         if is_running && !self.nodes_of_other_clusters.contains_key(&node_index) {
-            let value = write.bytes.map(|len| vec![b'x'; len]);
             let numbered = |count| Vec::from_iter((0..count).map(|index| format!("{}{index}", write.key)));
             let names = write.count.map_or_else(|| vec![write.key.clone()], numbered);
-            let writes = names.iter().map(|name| (name.as_str(), value.as_deref()));
+            let value = |index| write.bytes.map(|len| ballast(index, len));
+            let values: Vec<_> = (0..names.len() as u64).map(value).collect();
+            let writes = names
+                .iter()
+                .zip(&values)
+                .map(|(name, value)| (name.as_str(), value.as_deref().map(str::as_bytes)));
             let result = self.sim.write_shared_batch(node_index, writes);
             let name = if result.is_ok() { "writes of shared keys" } else { "refused writes of shared keys" };
             *self.action_counts.entry(name).or_default() += 1;

@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_core::internal::is_same_machine;
 use tidings_core::internal::{Body, MessageParts};
 use tidings_core::{Message, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
-use tidings_services::machine::is_same_machine;
 use tokio::time::Instant;
 
 use super::Driver;

@@ -11,7 +11,7 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::NoNewNames { .. } => {
             "reuse a deleted name, or move the keys to a new store (see docs/shared-keys.md, \"Start a new store\")"
         }
-        SharedError::Overgrown => "delete keys at another node, and then restart this one",
+        SharedError::Overgrown => "delete keys at a node that has them",
         SharedError::Founding => "try again later, or check the node's seeds",
         SharedError::NotJoined => {
             "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
@@ -29,7 +29,9 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \
              `tidings remove`; if they are running, their `tidings status` has the reason"
         }
-        SharedError::Disk => "check the disk and its free space, or write at another node",
+        SharedError::Disk => {
+            "check the disk and its free space, or write at another node; `tidings status` says how much space to free"
+        }
         SharedError::Leaving => "write at another node",
         _ => return None,
     })

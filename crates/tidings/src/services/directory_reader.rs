@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidings_core::internal::is_same_machine;
 use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
-use tidings_services::machine::is_same_machine;
 use tidings_services::{Directory, Isolation, Label, Membership, NodeDescription};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;

@@ -81,8 +81,10 @@ impl SharedKeysIo {
         receiver
     }
 
-    pub(crate) fn flush(&mut self, core: &mut Gossiper) {
-        if core.poll_shared_change() {
+    /// Returns whether the store may have changed.
+    pub(crate) fn flush(&mut self, core: &mut Gossiper) -> bool {
+        let has_changed = core.poll_shared_change();
+        if has_changed {
             self.publish_changes(core);
         }
         while let Some(&(id, _)) = self.pending_writes.front()
@@ -101,6 +103,7 @@ impl SharedKeysIo {
                 files.lock().expect("saving does not panic").save(&save)
             }));
         }
+        has_changed
     }
 
     fn publish_changes(&mut self, core: &mut Gossiper) {

@@ -36,6 +36,7 @@ pub(crate) struct SharedSnapshot {
     pub(super) readiness: Result<(), SharedError>,
     pub(super) store: SharedStore,
     pub(super) last_confirmed: SharedWriteId,
+    pub(super) is_overgrown: bool,
 }
 
 impl SharedReader {
@@ -58,7 +59,12 @@ impl SharedReader {
 impl Default for SharedSnapshot {
     fn default() -> Self {
         let readiness = Err(SharedError::Disabled);
-        Self { readiness, store: SharedStore::default(), last_confirmed: SharedWriteId::default() }
+        Self {
+            readiness,
+            store: SharedStore::default(),
+            last_confirmed: SharedWriteId::default(),
+            is_overgrown: false,
+        }
     }
 }
 
@@ -68,6 +74,7 @@ impl SharedSnapshot {
             readiness: core.check_shared_ready(),
             store: core.shared_store().cloned().unwrap_or_default(),
             last_confirmed: core.last_confirmed_shared_batch(),
+            is_overgrown: core.is_shared_store_overgrown(),
         }
     }
 

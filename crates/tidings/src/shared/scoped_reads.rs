@@ -25,3 +25,8 @@ pub async fn scope_changed(keys: &SharedKeys, scope: SharedScope, index: u64) ->
 pub async fn history(keys: &SharedKeys) -> Result<SharedHistory, Error> {
     keys.node.inspect_state(|view| view.core.shared_history()).await
 }
+
+/// Returns whether the node lacks the writes of a live peer, for which its store has no room.
+pub fn is_overgrown(keys: &SharedKeys) -> Result<bool, Error> {
+    Ok(keys.node.shared_link()?.snapshots.borrow().is_overgrown)
+}

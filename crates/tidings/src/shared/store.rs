@@ -41,7 +41,7 @@ pub(crate) struct StoreFiles {
     dir: PathBuf,
     /// `None` until there is something to load or to save.
     disk: Option<Disk<SharedStore>>,
-    /// What was intact in a store that could not be loaded whole.
+    /// What was intact in a store that could not be loaded whole, until the node has merged it.
     pub(crate) remains: Option<SharedStore>,
     /// Whether the saved entries are only the remains of a damaged store.
     is_incomplete: bool,
@@ -106,6 +106,7 @@ impl StoreFiles {
             let _ = self.save_all(disk, save.before().clone());
             return Err(error);
         }
+        self.remains.take_if(|remains| remains.entries().all(|entry| save.before().covers(&entry)));
         // A node saves nothing until it has a peer's copy or an import, but a retry can be empty.
         if self.is_incomplete && !save.is_empty() {
             // If this fails, the next start only waits for a copy again.

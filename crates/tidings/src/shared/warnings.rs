@@ -1,6 +1,6 @@
 //! What the status and errors tell an operator about shared keys.
 
-use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus};
+use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus, SharedStore};
 
 use crate::DEFAULT_CLUSTER;
 use crate::error::shared_keys::suggest_fix;
@@ -35,16 +35,22 @@ impl SharedWarnings {
 
     pub(crate) fn current(&self, core: &Gossiper) -> Vec<String> {
         let Some(status) = core.shared_status() else { return Vec::new() };
-        let disk_warning = "cannot save the shared keys, so this node refuses to write them: check the disk and its \
-                            free space";
         let warnings = [
             incompleteness_warning(&status).filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
             size_warning(&status),
             names_warning(&status),
-            status.is_disk_failing.then(|| disk_warning.to_owned()),
+            status.is_disk_failing.then(|| disk_warning(core)),
         ];
         warnings.into_iter().flatten().collect()
     }
+}
+
+fn disk_warning(core: &Gossiper) -> String {
+    format!(
+        "cannot save the shared keys, so this node refuses to set them: check the disk, and if it is full, delete keys \
+         or free {} MiB",
+        (2 * core.shared_store().map_or(0, SharedStore::encoded_len)).div_ceil(1 << 20) + 1
+    )
 }
 
 fn incompleteness_warning(status: &SharedStatus) -> Option<String> {

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use tidings::internal::shared::PackedKeys;
@@ -14,6 +15,9 @@ use tidings_api::text_format::{escape_for_terminal, format_count};
 use super::{SharedWriteArgs, TRANSFER_TIMEOUT, finish_write, import_file, parse_deleted_prefix};
 use crate::client::percent_encode;
 use crate::output;
+
+/// The slowest link for which the request's timeout allows.
+const MIN_UPLOAD_BYTES_PER_SECOND: usize = 16 << 10;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -40,7 +44,9 @@ pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) 
     let mut path = format!("/v1/shared?wait={}ms", write_args.wait.as_millis());
     path.extend(prune.as_ref().map(|prefix| format!("&prune={}", percent_encode(prefix))));
     path.extend(dry_run.then_some("&dry_run=true"));
-    let response = client.with_timeout(write_args.wait + TRANSFER_TIMEOUT).post_bytes(&path, &body)?;
+    let upload_time = Duration::from_secs((body.len() / MIN_UPLOAD_BYTES_PER_SECOND) as u64);
+    let timeout = write_args.wait + TRANSFER_TIMEOUT.max(upload_time);
+    let response = client.with_timeout(timeout).post_bytes(&path, &body)?;
     let result = SharedImportResultBody { ignored, ..output::parse_response(&response)? };
     let json = serde_json::to_string(&result).expect("strings and numbers can be serialized");
     output::print_object(write_args.client_args.output_args.output, &json, |result| Ok(describe(&result)))?;

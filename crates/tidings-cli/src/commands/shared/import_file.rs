@@ -5,7 +5,6 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::path::Path;
 
-use tidings::internal::decode_text;
 use tidings::internal::shared::{PackedKeys, read_saved_records};
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::shared_import::{self, ImportError};
@@ -31,10 +30,7 @@ pub(super) fn read(
     let mut keys = if path.is_dir() {
         read_directory(path).map_err(unreadable)?
     } else {
-        let bytes = read_bytes(path).map_err(unreadable)?;
-        let text =
-            decode_text(&bytes).map_err(|error| refuse(error.to_string(), "save the file as UTF-8"))?;
-        shared_import::parse(&text).map_err(invalid)?
+        shared_import::parse(read_bytes(path).map_err(unreadable)?).map_err(invalid)?
     };
     let ignored =
         pruned_prefix.map_or(Ok(None), |prefix| shared_import::restrict_to_prefix(&mut keys, prefix));

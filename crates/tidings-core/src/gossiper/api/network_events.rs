@@ -48,7 +48,7 @@ impl Gossiper {
             outbound.on_bytes(len, now.moment);
             self.transfers.scheduler.on_bytes(outbound.fetch.id, len, now.moment);
         }
-        self.with_store_link(|shared, link| shared.on_stream_bytes(link, stream));
+        self.with_store_link(|shared, link| shared.on_stream_bytes(link, stream, len));
         self.end_call(now);
     }
 
@@ -60,7 +60,7 @@ impl Gossiper {
             self.fetch_planner().on_stream_failed(now, &outbound, outbound.failure_cause(end, now.moment));
         }
         self.on_watch_closed(now, stream);
-        self.with_store_link(|shared, link| shared.on_stream_closed(link, stream));
+        self.with_store_link(|shared, link| shared.on_stream_closed(link, stream, end));
         self.end_call(now);
     }
 

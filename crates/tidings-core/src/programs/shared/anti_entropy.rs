@@ -1,10 +1,10 @@
-//! Decides when to send digests, and from whom to pull (SK6).
+//! Sends digests, and runs the pulls that they cause, one at a time (SK6).
 
-use std::collections::VecDeque;
-
-use super::merges::Merges;
-use super::page_fetch::PageFetch;
+use super::claims::{Claims, MAX_UNCLAIMED_LEN};
+use super::draft::Draft;
+use super::merges::{CompletedPull, Merges};
 use super::pull::Pull;
+use super::sources::{Source, Sources};
 use super::survey::Peer;
 use crate::protocol::transfer::store_link::StoreLink;
 use crate::types::node_name::NodeId;
@@ -18,19 +18,16 @@ const ROUNDS_PER_DIGEST: u64 = 8;
 const RANDOM_ANNOUNCEMENTS: usize = 2;
 /// The number of pauses, between pulls or between announcements, that make a gossip interval.
 const PAUSES_PER_INTERVAL: u32 = 5;
-const MAX_QUEUED_SOURCES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
     pub pull: Option<Pull>,
-    /// The peers that wait for a receipt of their stores.
-    writers: VecDeque<NodeId>,
-    /// The last peer that sent a different digest.
-    differing_peer: Option<NodeId>,
+    pub draft: Draft,
+    pub sources: Sources,
+    pub claims: Claims,
     /// The source of the last pull, which a node that is not ready avoids for the next.
     last_source: Option<NodeId>,
     pull_paused_until: Option<Moment>,
-    streams_blocked_until: Moment,
     /// Whether the store has a change that offers do not spread.
     pub has_change_to_announce: bool,
     announcement_paused_until: Option<Moment>,
@@ -38,23 +35,14 @@ pub(super) struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    /// Records that `peer` has sent a different digest.
-    pub(super) fn on_difference(&mut self, peer: NodeId, wants_receipt: bool) {
-        if !wants_receipt {
-            self.differing_peer = Some(peer);
-        } else if self.writers.len() < MAX_QUEUED_SOURCES && !self.writers.contains(&peer) {
-            self.writers.push_back(peer);
-        }
-    }
-
-    /// Makes the next round send a digest, because a peer that was away may have or lack writes.
-    pub(super) fn on_new_peer(&mut self) {
+    /// Sends the next periodic digest at once, because this node or a peer may lack writes.
+    pub(super) fn hasten_digest(&mut self) {
         self.next_digest_round = 0;
     }
 
     /// Returns whether this node's digest is about to change.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.pull.as_ref().is_some_and(Pull::has_unmerged_entries)
+        self.pull.as_ref().is_some_and(Pull::has_new_entries)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Moment> {
@@ -62,60 +50,97 @@ impl AntiEntropy {
         [request_deadline, self.pull_paused_until, self.announcement_paused_until].into_iter().flatten().min()
     }
 
-    pub(super) fn run_timers(&mut self, link: &mut StoreLink<'_>, merges: &mut Merges) {
+    /// Returns whether the running pull has to be [interrupted](Self::interrupt_pull), because its source is silent.
+    pub(super) fn run_timers(&mut self, link: &mut StoreLink<'_>) -> bool {
         self.pull_paused_until.take_if(|until| *until <= link.now);
         self.announcement_paused_until.take_if(|until| *until <= link.now);
-        if let Some(pull) = &mut self.pull
-            && pull.fetch.deadline() <= link.now
-            && !pull.fetch.on_timeout(link)
-        {
-            self.end_pull(link, merges);
-        }
+        self.pull.as_mut().is_some_and(|pull| !pull.fetch.run_timers(link))
     }
 
-    pub(super) fn end_pull(&mut self, link: &mut StoreLink<'_>, merges: &mut Merges) {
-        if let Some(pull) = self.pull.take() {
-            self.streams_blocked_until = pull.fetch.streams_blocked_until;
-            self.pull_paused_until = Some(link.now + link.config.interval / PAUSES_PER_INTERVAL);
-            pull.close(link, merges);
-        }
-    }
-
-    /// Starts the next pull of a ready holder, if one is due.
-    pub(super) fn pull_differences(&mut self, link: &mut StoreLink<'_>, store: &SharedStore) {
-        if self.pull.is_none() {
-            let is_paused = self.pull_paused_until.is_some();
-            let source = self.writers.pop_front().or_else(|| self.differing_peer.take_if(|_| !is_paused));
-            self.start_pull(link, source, store);
-        }
-    }
-
-    /// Starts the next pull of a node that is not ready, if one is due.
-    pub(super) fn pull_whole_store(
+    /// Requests the next page of the running pull, unless that gives way to another node or source.
+    pub(super) fn continue_pull(
         &mut self,
         link: &mut StoreLink<'_>,
         contacts: &[Peer],
         store: &SharedStore,
+        is_ready: bool,
     ) {
-        if self.pull.is_some() || self.pull_paused_until.is_some() {
+        let Some(pull) = &mut self.pull else { return };
+        let source = pull.fetch.source;
+        let needs_claim = pull.content_len > MAX_UNCLAIMED_LEN && !link.is_local(source);
+        if (!needs_claim || self.claims.claim(link, contacts))
+            && !self.sources.ends_turn(source, link.now.since(pull.started_at))
+        {
+            return pull.request_page(link, store);
+        }
+        self.interrupt_pull(link);
+        self.pull_paused_until = None;
+        // Any other node tries all of its sources in turn.
+        if is_ready {
+            self.sources.push_last(source);
+        }
+    }
+
+    pub(super) fn complete_pull(
+        &mut self,
+        link: &mut StoreLink<'_>,
+        outcome: CompletedPull,
+        merges: &mut Merges,
+    ) {
+        if let Some(pull) = self.take_pull(link) {
+            pull.complete(link, outcome, &mut self.draft, merges);
+        }
+        if self.draft.is_empty() {
+            self.sources.reset_turn();
+        }
+    }
+
+    pub(super) fn interrupt_pull(&mut self, link: &mut StoreLink<'_>) {
+        if let Some(pull) = self.take_pull(link) {
+            pull.interrupt(link, &mut self.draft);
+            self.claims.on_pull_interrupted();
+        }
+    }
+
+    fn take_pull(&mut self, link: &StoreLink<'_>) -> Option<Pull> {
+        if !self.sources.was_last_urgent() {
+            self.pull_paused_until = Some(link.now + link.config.interval / PAUSES_PER_INTERVAL);
+        }
+        self.pull.take()
+    }
+
+    /// Queues a source for a node that is not ready, unless one is queued. Its own machine comes first.
+    pub(super) fn seek_whole_store(&mut self, link: &mut StoreLink<'_>, contacts: &[Peer], digest: u64) {
+        if !self.sources.is_empty() || self.pull_paused_until.is_some() {
             return;
         }
         let mut sources = ready_holders(contacts);
         if sources.is_empty() {
-            let differs = |peer: &&Peer| peer.header.digest.is_some_and(|digest| digest != store.digest());
+            let differs = |peer: &&Peer| peer.header.digest.is_some_and(|other| other != digest);
             sources.extend(contacts.iter().filter(differs).map(|peer| peer.id));
+        }
+        if sources.iter().any(|&source| link.is_local(source)) {
+            sources.retain(|&source| link.is_local(source));
         }
         if sources.len() > 1 {
             sources.retain(|&source| Some(source) != self.last_source);
         }
-        let source = link.rng.pick(&sources).copied();
-        self.start_pull(link, source, store);
+        if let Some(&id) = link.rng.pick(&sources) {
+            self.sources.push(Source { id, digest: None });
+        }
     }
 
-    fn start_pull(&mut self, link: &mut StoreLink<'_>, source: Option<NodeId>, store: &SharedStore) {
+    /// Starts the next pull, if one is due.
+    pub(super) fn start_pull(&mut self, link: &mut StoreLink<'_>, store: &SharedStore) {
+        if self.pull.is_some() {
+            return;
+        }
+        let source = self.claims.take_ended(link.now).or_else(|| {
+            let is_eligible = |source| !self.claims.is_held_by_other() || link.is_local(source);
+            self.sources.pop(link.now, store.digest(), self.pull_paused_until.is_some(), is_eligible)
+        });
         if let Some(source) = source {
-            let fetch = PageFetch::new(link, source, self.streams_blocked_until);
-            self.pull = Some(Pull::start(link, fetch, store));
+            self.pull = Some(Pull::start(link, source, store));
             self.last_source = Some(source);
         }
     }
@@ -141,7 +166,7 @@ impl AntiEntropy {
     }
 }
 
-fn ready_holders(contacts: &[Peer]) -> Vec<NodeId> {
+pub(super) fn ready_holders(contacts: &[Peer]) -> Vec<NodeId> {
     contacts.iter().filter(|peer| peer.header.is_ready_holder).map(|peer| peer.id).collect()
 }
 

@@ -23,7 +23,7 @@ const CONFIRMER_COUNT: usize = 2;
 /// What the wait for a receipt allows for the peer's disk.
 const SAVE_ALLOWANCE: Duration = Duration::from_millis(50);
 
-/// A batch that this node has accepted. A batch without records asks for a receipt of the whole store.
+/// A batch that this node has accepted. An empty batch asks for a receipt of the whole store.
 #[derive(Debug, Clone)]
 pub(super) struct Write {
     /// Numbers count records, so the difference of two is the number of records in between.
@@ -95,7 +95,10 @@ impl Confirmations {
     pub(super) fn on_applied(&mut self, Write { number, batch }: Write) {
         let range = WriteRange { after: std::mem::replace(&mut self.applied, number), last: number };
         self.recent_bytes += batch.encoded_len;
-        if batch.is_empty() || batch.encoded_len > MAX_PUSH_BYTES || self.recent_bytes > MAX_RECENT_BYTES {
+        if batch.relies_on_store()
+            || batch.encoded_len > MAX_PUSH_BYTES
+            || self.recent_bytes > MAX_RECENT_BYTES
+        {
             self.backlog = number;
             self.recent.clear();
             self.recent_bytes = 0;

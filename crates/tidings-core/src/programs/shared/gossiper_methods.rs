@@ -32,8 +32,10 @@ impl Gossiper {
     /// something that cannot be loaded. The node then never assumes that the store is empty.
     pub fn enable_shared_keys(&mut self, now: Time, saved: Option<SharedStore>) {
         self.run_program::<SharedState, _>(now, |kernel| {
-            let ProgramContext { config, rng, state, .. } = kernel.context();
-            state.get_or_insert_with(|| Box::new(Participant::new(config, saved, rng.next_u64(), now)));
+            let ProgramContext { config, rng, cluster, state, .. } = kernel.context();
+            state.get_or_insert_with(|| {
+                Box::new(Participant::new(config, cluster.local_id(), saved, rng.next_u64(), now))
+            });
             kernel.publish_role();
         });
     }
@@ -98,7 +100,7 @@ impl Gossiper {
         if self.join_stage() != JoinStage::Synced && participant.readiness.founder_waits_until.is_some() {
             return Err(SharedError::Founding);
         }
-        if participant.merges.has_overflowed {
+        if participant.is_overgrown() {
             return Err(SharedError::Overgrown);
         }
         if participant.readiness.doubt == Some(Doubt::SilentSeeds) {
@@ -116,6 +118,12 @@ impl Gossiper {
     #[must_use]
     pub fn shared_store(&self) -> Option<&SharedStore> {
         self.shared_state().map(|participant| &participant.store)
+    }
+
+    /// Returns whether this node lacks the writes of a live peer, for which its store has no room.
+    #[must_use]
+    pub fn is_shared_store_overgrown(&self) -> bool {
+        self.shared_state().is_some_and(Participant::is_overgrown)
     }
 
     /// Returns the latest changes that this node has seen. It misses a write that was overwritten before it arrived.
@@ -151,7 +159,7 @@ impl Gossiper {
             limit: to_size(StoreUsage::LIMIT),
             names: usage.names.cast_unsigned(),
             max_names: StoreUsage::LIMIT.names.cast_unsigned(),
-            is_overgrown: participant.merges.has_overflowed,
+            is_overgrown: participant.is_overgrown(),
             is_disk_failing: participant.saves.is_failing(),
         })
     }

@@ -1,7 +1,7 @@
 //! Merges entries into the store (SK2). Each merge appears at once, but a large one is built in slices, so that it
 //! never holds up the node's other work.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::confirmations::Write;
@@ -10,8 +10,9 @@ use super::saves::Saves;
 use super::status::SharedUpdate;
 use crate::types::node_name::NodeId;
 use crate::types::shared::entry::SharedEntry;
+use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{MergeOutcome, SharedStore, StoreUsage};
-use crate::types::time::WallClock;
+use crate::types::time::{Moment, WallClock};
 use crate::wire::store_message::WriteRange;
 
 /// The number of entries that one call merges or compacts, which takes a few milliseconds.
@@ -23,9 +24,7 @@ pub(super) const MERGE_LIMIT: StoreUsage = StoreUsage::LIMIT.times(4);
 pub(super) struct Merges {
     queue: VecDeque<Merge>,
     /// The store with the part of the first merge that is done.
-    draft: Option<SharedStore>,
-    /// Whether an entry was dropped because even [`MERGE_LIMIT`] was not enough.
-    pub has_overflowed: bool,
+    next_store: Option<SharedStore>,
     /// The records that have entered the store since the driver last asked.
     updates: Vec<SharedUpdate>,
     has_unlisted_updates: bool,
@@ -41,7 +40,10 @@ pub(super) struct Merge {
     started_at: Option<WallClock>,
     pub origin: Origin,
     pub has_changed_store: bool,
+    /// Whether an entry was dropped for its implausible stamp.
     pub has_refused_entry: bool,
+    /// Whether all entries were dropped, because the store would exceed [`MERGE_LIMIT`].
+    pub is_too_large: bool,
 }
 
 /// Where a merge's entries come from, which decides what follows it.
@@ -51,14 +53,49 @@ pub(super) enum Origin {
     Own(Vec<Write>),
     /// Offers, or the store that another node has saved.
     Other,
-    /// A push, or a part of a pull.
-    Peer {
-        id: NodeId,
-        receipt: Option<WriteRange>,
-        is_pull: bool,
-        /// Whether these are the last entries of a ready holder's snapshot.
-        completes_store: bool,
+    /// This node's watermark, which can wait for the next save.
+    Watermark,
+    Push {
+        writer: NodeId,
+        writes: WriteRange,
     },
+    Pull(CompletedPull),
+}
+
+/// What a pull has learned of its source's snapshot.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CompletedPull {
+    pub source: NodeId,
+    pub digest: u64,
+    pub started_at: Moment,
+    pub receipt: Option<WriteRange>,
+    /// Whether this node has received all that a ready holder had.
+    pub is_whole: bool,
+}
+
+impl Merge {
+    fn is_own(&self) -> bool {
+        matches!(self.origin, Origin::Own(_) | Origin::Watermark)
+    }
+
+    /// Returns whether `store` stays within [`MERGE_LIMIT`] with all entries, or at least does not grow.
+    fn fits_into(&self, store: &SharedStore, now: WallClock) -> bool {
+        let entries =
+            || self.parts.iter().flat_map(|part| part.iter()).filter(|entry| entry.is_plausible(now));
+        let has_room_for = |growth| store.usage().has_room_for(growth, MERGE_LIMIT);
+        let max_growth = entries().map(|entry| StoreUsage::growth(None, entry));
+        if has_room_for(max_growth.fold(StoreUsage::default(), StoreUsage::plus)) {
+            return true;
+        }
+        let mut growth = StoreUsage::default();
+        // An entry that is repeated must not free its key's space twice.
+        let mut hashes = BTreeSet::new();
+        for entry in entries().filter(|entry| !store.covers(entry)) {
+            let previous = store.entry(entry.hash()).filter(|_| hashes.insert(entry.hash()));
+            growth = growth.plus(StoreUsage::growth(previous.as_ref(), entry));
+        }
+        has_room_for(growth)
+    }
 }
 
 impl Merges {
@@ -89,6 +126,7 @@ impl Merges {
             origin,
             has_changed_store: false,
             has_refused_entry: false,
+            is_too_large: false,
         };
         self.queue.push_back(merge);
     }
@@ -105,7 +143,7 @@ impl Merges {
         self.queue.front().map(|merge| merge.len)
     }
 
-    /// Does one slice of the next merge, and returns that merge if it has now taken effect in `store`.
+    /// Does one slice of the next merge, and returns that merge if it has now taken effect in `store`, or is refused.
     pub(super) fn advance(
         &mut self,
         store: &mut SharedStore,
@@ -113,24 +151,27 @@ impl Merges {
         now: WallClock,
     ) -> Option<Merge> {
         let mut merge = self.queue.pop_front()?;
-        let mut draft = self.draft.take().unwrap_or_else(|| store.clone());
+        if self.next_store.is_none() && !merge.is_own() && !merge.fits_into(store, now) {
+            return Some(Merge { is_too_large: true, ..merge });
+        }
+        let mut next_store = self.next_store.take().unwrap_or_else(|| store.clone());
         let mut budget = SLICE_LEN;
         while let Some(part) = merge.parts.front().cloned() {
             let slice = &part[merge.position..part.len().min(merge.position + budget)];
             for entry in slice {
-                self.merge_entry(&mut merge, entry, &mut draft, saves, now);
+                self.merge_entry(&mut merge, entry, &mut next_store, saves, now);
             }
             budget -= slice.len();
             merge.position += slice.len();
             if merge.position < part.len() {
-                self.draft = Some(draft);
+                self.next_store = Some(next_store);
                 self.queue.push_front(merge);
                 return None;
             }
             merge.parts.pop_front();
             merge.position = 0;
         }
-        *store = draft;
+        *store = next_store;
         self.has_unlisted_updates |= merge.len > SLICE_LEN && merge.has_changed_store;
         Some(merge)
     }
@@ -139,29 +180,27 @@ impl Merges {
         &mut self,
         merge: &mut Merge,
         entry: &SharedEntry,
-        draft: &mut SharedStore,
+        store: &mut SharedStore,
         saves: &mut Saves,
         now: WallClock,
     ) {
-        let is_own = matches!(merge.origin, Origin::Own(_));
-        if !is_own && !entry.is_plausible(now) {
+        if !merge.is_own() && !entry.is_plausible(now) {
             merge.has_refused_entry = true;
             return;
         }
-        let previous = draft.entry(entry.hash());
-        let outcome = draft.merge(entry, (!is_own).then_some(MERGE_LIMIT));
+        let previous = store.entry(entry.hash());
+        let outcome = store.merge(entry);
         if outcome == MergeOutcome::Changed {
             self.history.record(previous.as_ref(), entry, *merge.started_at.get_or_insert(now));
         }
-        if outcome == MergeOutcome::NoRoom {
-            self.has_overflowed = true;
-            merge.has_refused_entry = true;
-        } else if outcome != MergeOutcome::Lost {
+        if outcome != MergeOutcome::Lost {
             merge.has_changed_store = true;
-            if !is_own {
-                saves.queue(entry);
+            match merge.origin {
+                Origin::Own(_) => {}
+                Origin::Watermark => saves.include(entry),
+                Origin::Other | Origin::Push { .. } | Origin::Pull(_) => saves.queue(entry),
             }
-            if merge.len <= SLICE_LEN {
+            if merge.len <= SLICE_LEN && !entry.record().is_some_and(SharedRecord::is_watermark) {
                 self.list_update(entry, outcome == MergeOutcome::Changed);
             }
         }

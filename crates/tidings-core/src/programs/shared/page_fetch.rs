@@ -3,29 +3,26 @@
 use std::time::Duration;
 
 use super::page_server::{MAX_BURST_LEN, MAX_PAGE_LEN, MIN_PIECE_LEN};
-use super::reassembly::Reassembly;
+use crate::protocol::transfer::piece_pacing::{MIN_WINDOW, PiecePacing};
+use crate::protocol::transfer::reassembly::Reassembly;
 use crate::protocol::transfer::store_link::StoreLink;
+use crate::protocol::transfer::uploads::{MAX_SMALL_UPLOAD_BYTES, REPORT_INTERVAL, first_report_delay};
 use crate::types::node_name::NodeId;
 use crate::types::shared::tree::Bucket;
 use crate::types::time::Moment;
 use crate::wire::store_message::{MAX_REQUESTED_BUCKETS, Page, PageRequest, StoreBody, StorePiece};
-use crate::wire::transport::StreamId;
+use crate::wire::transfer_section::{FetchId, Progress};
+use crate::wire::transport::{StreamEnd, StreamId};
 
 /// The number of buckets that fit into the smallest datagram at any depth.
 const MAX_BUCKETS_PER_DATAGRAM: usize = 16;
 const MIN_PAGE_LEN: usize = 16 << 10;
 /// An upper bound on a page that ends with the largest value.
 const MAX_ENCODED_PAGE_LEN: usize = 1 << 20;
-const MIN_BURST_LEN: usize = 2 << 10;
-/// How long a burst of pieces may take, or else four round trips. Longer ones would delay probes on a slow link.
-const MAX_BURST_TIME: Duration = Duration::from_millis(120);
-/// The same for a page on a stream.
+/// How long a page on a stream may take, or else four round trips of up to a second in all.
 const MAX_PAGE_TIME: Duration = Duration::from_millis(250);
 /// The time without a byte after which a stream is given up. The source's snapshot outlasts it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
-/// The gossip intervals for which a node uses pieces after a stream has failed.
-const STREAM_BACKOFF_INTERVALS: u32 = 30;
-const MAX_PIECE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of timeouts in a row after which a request asks for the smallest pieces, in case large ones are dropped.
 const TIMEOUTS_BEFORE_SMALL_PIECES: u32 = 2;
 /// The number of timeouts in a row that end a pull, before and after its source has responded.
@@ -37,9 +34,13 @@ pub(super) struct PageFetch {
     /// The request for the current page.
     pub request: PageRequest,
     stream: Option<StreamId>,
-    /// Until when this node opens no stream. Later pulls inherit it.
-    pub streams_blocked_until: Moment,
     reassembly: Reassembly,
+    pacing: PiecePacing,
+    /// The offset that was last requested again.
+    retried_offset: Option<usize>,
+    received_bytes: usize,
+    /// When to tell the source of `received_bytes` (T10). A source on this machine has no uplink to share.
+    next_report_at: Option<Moment>,
     requested_at: Moment,
     deadline: Moment,
     timeout_count: u32,
@@ -47,12 +48,11 @@ pub(super) struct PageFetch {
 }
 
 impl PageFetch {
-    pub(super) fn new(link: &mut StoreLink<'_>, source: NodeId, streams_blocked_until: Moment) -> Self {
+    pub(super) fn new(link: &mut StoreLink<'_>, source: NodeId) -> Self {
         let request = PageRequest {
-            pull: link.rng.next_u64(),
+            pull: link.rng.next_u64().max(1),
             accepts_compression: link.config.compression,
             page_len: MIN_PAGE_LEN,
-            burst_len: MIN_BURST_LEN,
             piece_len: link.max_piece_len(source),
             ..PageRequest::default()
         };
@@ -60,8 +60,12 @@ impl PageFetch {
             source,
             request,
             stream: None,
-            streams_blocked_until,
             reassembly: Reassembly::default(),
+            pacing: PiecePacing::default(),
+            retried_offset: None,
+            received_bytes: 0,
+            next_report_at: (!link.is_local(source))
+                .then(|| link.now + first_report_delay(link.rtt_estimator.peer_rtt(source))),
             requested_at: link.now,
             deadline: link.now,
             timeout_count: 0,
@@ -70,7 +74,7 @@ impl PageFetch {
     }
 
     pub(super) fn deadline(&self) -> Moment {
-        self.deadline
+        self.next_report_at.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
     pub(super) fn uses(&self, stream: StreamId) -> bool {
@@ -84,7 +88,7 @@ impl PageFetch {
         buckets: impl ExactSizeIterator<Item = (Bucket, u64)>,
     ) {
         let is_large = buckets.len() > MAX_BUCKETS_PER_DATAGRAM;
-        if is_large && self.stream.is_none() && link.now >= self.streams_blocked_until {
+        if is_large && self.stream.is_none() {
             self.stream = link.open_stream(self.source);
         }
         let max_count = match self.stream {
@@ -98,11 +102,17 @@ impl PageFetch {
     fn send_new_request(&mut self, link: &mut StoreLink<'_>) {
         self.request.step += 1;
         self.reassembly = Reassembly::default();
+        self.retried_offset = None;
         self.send_request(link);
     }
 
     fn send_request(&mut self, link: &mut StoreLink<'_>) {
+        // After a timeout on a slow link, the rest of the burst may merely be waiting in a queue.
+        let is_cautious = self.timeout_count > 0 && !self.pacing.can_repeat_bursts();
+        let piece_count = if is_cautious { MIN_WINDOW } else { self.pacing.window() };
+        self.request.burst_len = (piece_count as usize * self.request.piece_len).min(MAX_BURST_LEN);
         self.request.offset = self.reassembly.len();
+        self.pacing.on_request();
         self.requested_at = link.now;
         let body = StoreBody::Request(self.request.clone());
         if let Some(stream) = self.stream {
@@ -115,8 +125,7 @@ impl PageFetch {
     }
 
     fn piece_timeout(&self, link: &StoreLink<'_>) -> Duration {
-        let timeout = link.response_timeout(self.source);
-        (timeout * (1 << self.timeout_count)).min(timeout.max(MAX_PIECE_TIMEOUT))
+        self.pacing.retry_delay(link.response_timeout(self.source), self.timeout_count)
     }
 
     pub(super) fn on_retry(&mut self, link: &mut StoreLink<'_>, cookie: u64) {
@@ -129,76 +138,101 @@ impl PageFetch {
     }
 
     /// Returns the requested page if `piece` completes it.
-    pub(super) fn on_piece(&mut self, link: &mut StoreLink<'_>, piece: StorePiece) -> Option<Page> {
-        if piece.token != self.request.token() || self.stream.is_some() {
+    pub(super) fn on_piece(&mut self, link: &mut StoreLink<'_>, piece: &StorePiece) -> Option<Page> {
+        if piece.token != self.request.token()
+            || self.stream.is_some()
+            || piece.total_len > MAX_ENCODED_PAGE_LEN
+            || !self.reassembly.accepts(piece.total_len, piece.checksum)
+        {
             return None;
         }
-        let previous_len = self.reassembly.len();
-        let body = self.reassembly.add(piece, MAX_ENCODED_PAGE_LEN);
-        if body.is_none() && self.reassembly.len() == previous_len {
+        let timeout = link.response_timeout(self.source);
+        if !self.reassembly.insert(piece.offset, &piece.bytes) {
+            if Some(piece.offset) <= self.retried_offset {
+                self.pacing.on_needless_retry(timeout);
+            }
             return None;
         }
+        self.pacing.on_new_piece(link.now, timeout);
+        self.received_bytes += piece.bytes.len();
         self.has_response = true;
         self.timeout_count = 0;
         self.deadline = link.now + self.piece_timeout(link);
-        if let Some(StoreBody::Page(page)) = body {
-            return Some(page);
+        if self.reassembly.is_complete() {
+            let body = StoreBody::decode(&std::mem::take(&mut self.reassembly).finish()?);
+            return if let Ok(StoreBody::Page(page)) = body { Some(page) } else { None };
         }
         if self.reassembly.len() >= self.request.offset + self.request.burst_len {
-            let burst_len = self.adapt(link, self.request.burst_len, MAX_BURST_TIME);
-            self.request.burst_len = burst_len.clamp(MIN_BURST_LEN, MAX_BURST_LEN);
             self.send_request(link);
         }
         None
     }
 
-    pub(super) fn on_stream_bytes(&mut self, now: Moment) {
+    pub(super) fn on_stream_bytes(&mut self, len: usize, now: Moment) {
+        self.received_bytes = self.received_bytes.saturating_add(len);
         self.deadline = now + STALL_TIMEOUT;
     }
 
-    /// Records that the requested page has arrived on the stream.
-    pub(super) fn on_frame(&mut self, link: &StoreLink<'_>) {
-        let page_len = self.adapt(link, self.request.page_len, MAX_PAGE_TIME);
+    /// Records that the requested page has arrived on the stream, and doubles or halves the size of the next.
+    pub(super) fn on_frame(&mut self, link: &mut StoreLink<'_>) {
+        link.record_stream_outcome(self.source, None);
+        let max_time = (4 * link.rtt_estimator.peer_rtt(self.source)).clamp(MAX_PAGE_TIME, 4 * MAX_PAGE_TIME);
+        let page_len = match link.now.since(self.requested_at) {
+            elapsed if elapsed > max_time => self.request.page_len / 2,
+            elapsed if elapsed < max_time / 2 => self.request.page_len * 2,
+            _ => self.request.page_len,
+        };
         self.request.page_len = page_len.clamp(MIN_PAGE_LEN, MAX_PAGE_LEN);
     }
 
-    /// Doubles or halves the size of a request, so that its response takes at most `max_time` or four round trips.
-    fn adapt(&self, link: &StoreLink<'_>, len: usize, max_time: Duration) -> usize {
-        let max_time = max_time.max(4 * link.rtt_estimator.peer_rtt(self.source)).min(MAX_PIECE_TIMEOUT);
-        match link.now.since(self.requested_at) {
-            elapsed if elapsed > max_time => len / 2,
-            elapsed if elapsed < max_time / 2 => len * 2,
-            _ => len,
-        }
-    }
-
     /// Continues in pieces after the stream has failed.
-    pub(super) fn fall_back(&mut self, link: &mut StoreLink<'_>) {
+    pub(super) fn fall_back(&mut self, link: &mut StoreLink<'_>, failure: StreamEnd) {
         if let Some(stream) = self.stream.take() {
             link.close_stream(stream);
         }
-        self.streams_blocked_until = link.now + STREAM_BACKOFF_INTERVALS * link.config.interval;
+        link.record_stream_outcome(self.source, Some(failure));
         self.request.page_len = MIN_PAGE_LEN;
         self.request.buckets.truncate(MAX_BUCKETS_PER_DATAGRAM);
         self.send_new_request(link);
     }
 
-    /// Repeats the request after its [deadline](Self::deadline). Returns `false` if the source is given up instead.
-    pub(super) fn on_timeout(&mut self, link: &mut StoreLink<'_>) -> bool {
+    /// Reports progress and repeats the request, if either is due. Returns `false` if the source is given up instead.
+    pub(super) fn run_timers(&mut self, link: &mut StoreLink<'_>) -> bool {
+        if let Some(at) = self.next_report_at.as_mut().filter(|at| **at <= link.now) {
+            *at = link.now + REPORT_INTERVAL;
+            self.report(link, false);
+        }
+        if self.deadline > link.now {
+            return true;
+        }
         if self.stream.is_some() {
-            self.fall_back(link);
+            self.fall_back(link, StreamEnd::Stalled);
             return true;
         }
         if self.timeout_count >= if self.has_response { MAX_TIMEOUTS.1 } else { MAX_TIMEOUTS.0 } {
             return false;
         }
         self.timeout_count += 1;
-        self.request.burst_len = (self.request.burst_len / 2).max(MIN_BURST_LEN);
+        self.retried_offset = Some(self.reassembly.len());
         if self.timeout_count >= TIMEOUTS_BEFORE_SMALL_PIECES {
             self.request.piece_len = MIN_PIECE_LEN;
         }
         self.send_request(link);
         true
+    }
+
+    /// Frees the place of a pull of `content_len` bytes, if it has needed one. An interrupted pull keeps its place for
+    /// some seconds, in which it may resume.
+    pub(super) fn report_completion(&self, link: &mut StoreLink<'_>, content_len: usize) {
+        if self.next_report_at.is_some() && content_len > MAX_SMALL_UPLOAD_BYTES {
+            self.report(link, true);
+        }
+    }
+
+    fn report(&self, link: &mut StoreLink<'_>, is_complete: bool) {
+        let progress =
+            Progress { fetch: FetchId(self.request.pull), bytes: self.received_bytes, is_complete };
+        link.report_progress(self.source, progress);
     }
 
     /// Lets the source drop its snapshot.

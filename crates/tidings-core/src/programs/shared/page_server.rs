@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use super::merges::SLICE_LEN;
 use crate::protocol::transfer::store_link::{EncodedBody, StoreLink};
+use crate::protocol::transfer::uploads::MAX_SMALL_UPLOAD_BYTES;
 use crate::types::node_name::NodeId;
 use crate::types::shared::store::SharedStore;
 use crate::types::time::Moment;
 use crate::wire::store_message::{Page, PageRequest, StoreBody};
+use crate::wire::transfer_section::FetchId;
 use crate::wire::transport::StreamId;
 
 const MAX_SNAPSHOTS: usize = 16;
-/// How long a snapshot outlasts its last request, plus a millisecond for each byte that a stream has yet to carry.
+/// How long a snapshot outlasts its reader's last request or report.
 const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(10);
 /// The size after which a page ends. Its last bucket can take it beyond that.
 pub(super) const MAX_PAGE_LEN: usize = 256 << 10;
@@ -23,8 +25,8 @@ pub(super) const MIN_PIECE_LEN: usize = 384;
 const MAX_DIFFERING_BUCKET_LEN: usize = 512;
 /// The same, if the peer has none of them.
 const MAX_MISSING_BUCKET_LEN: usize = 32 << 10;
-/// The size of a child's digits and digest in a page, at the usual depths.
-const CHILD_LEN: usize = 12;
+/// The owner under which pulls compete for the places of uploads (T10).
+const STORE_OWNER: NodeId = NodeId(0);
 
 /// What this node has at the moment when a pull begins.
 #[derive(Debug, Clone)]
@@ -47,7 +49,44 @@ struct Session {
     stream: Option<StreamId>,
     /// The page that the peer is fetching in pieces.
     page: Option<EncodedBody>,
+    /// The size of the pages so far.
+    content_len: usize,
     expires_at: Moment,
+}
+
+impl Session {
+    /// Returns the requested page, unless the pull is a large one that has to wait for a place.
+    fn next_page(&mut self, link: &mut StoreLink<'_>, peer: NodeId, request: &PageRequest) -> Option<Page> {
+        let page = build_page(&self.snapshot, request);
+        self.content_len += page.content_len();
+        let is_large =
+            self.content_len > MAX_SMALL_UPLOAD_BYTES || link.streams.uploads.is_waiting(STORE_OWNER, peer);
+        if !is_large || link.is_local(peer) {
+            return Some(page);
+        }
+        let size = self.snapshot.store.encoded_len();
+        link.streams
+            .uploads
+            .admit(STORE_OWNER, peer, FetchId(self.pull), size, link.now)
+            .is_none()
+            .then_some(page)
+    }
+
+    /// Returns the requested page for sending in pieces, and builds it only once.
+    fn encoded_page(
+        &mut self,
+        link: &mut StoreLink<'_>,
+        peer: NodeId,
+        request: &PageRequest,
+    ) -> Option<&EncodedBody> {
+        if self.page.as_ref().is_none_or(|page| page.token != request.token()) {
+            self.page = Some(EncodedBody::new(
+                request.token(),
+                &StoreBody::Page(self.next_page(link, peer, request)?),
+            ));
+        }
+        self.page.as_ref()
+    }
 }
 
 impl PageServer {
@@ -71,16 +110,16 @@ impl PageServer {
             }
         } else if request.cookie != cookie {
             link.send_to(address, StoreBody::Retry { pull, cookie });
-        } else if let Some(session) = self.session(link, peer, pull, current) {
-            session.page.take_if(|page| page.token != request.token());
-            let page = session.page.get_or_insert_with(|| {
-                EncodedBody::new(request.token(), &StoreBody::Page(build_page(&session.snapshot, request)))
-            });
+        } else if let Some(page) = self
+            .session(link, peer, pull, current)
+            .and_then(|session| session.encoded_page(link, peer, request))
+        {
             let end = request.offset.saturating_add(request.burst_len.min(MAX_BURST_LEN));
             let piece_len = request.piece_len.max(MIN_PIECE_LEN).min(link.max_piece_len(peer));
             link.send_pieces(address, page, request.offset..end, piece_len);
         } else {
             link.send_to(address, StoreBody::Busy { pull });
+            self.end(link, peer);
         }
     }
 
@@ -98,21 +137,28 @@ impl PageServer {
         if let Some(previous) = session.stream.replace(stream).filter(|previous| *previous != stream) {
             link.close_stream(previous);
         }
-        let page = build_page(&session.snapshot, request);
-        let len: usize = page.entries.iter().map(|entry| entry.encoded_len()).sum();
-        session.expires_at =
-            session.expires_at + Duration::from_millis((len + CHILD_LEN * page.children.len()) as u64);
-        link.send_frame(
-            stream,
-            StoreBody::Page(page),
-            request.accepts_compression && link.config.compression,
-        );
+        if let Some(page) = session.next_page(link, peer, request) {
+            link.send_frame(
+                stream,
+                StoreBody::Page(page),
+                request.accepts_compression && link.config.compression,
+            );
+        } else {
+            link.send_frame(stream, StoreBody::Busy { pull: request.pull }, false);
+            self.end(link, peer);
+        }
     }
 
-    pub(super) fn on_stream_closed(&mut self, stream: StreamId, now: Moment) {
-        for session in self.sessions.values_mut().filter(|session| session.stream == Some(stream)) {
-            session.stream = None;
+    /// Keeps the snapshot of a reader that is still receiving a page.
+    pub(super) fn on_progress(&mut self, peer: NodeId, pull: u64, now: Moment) {
+        if let Some(session) = self.sessions.get_mut(&peer).filter(|session| session.pull == pull) {
             session.expires_at = now + SNAPSHOT_LIFETIME;
+        }
+    }
+
+    pub(super) fn on_stream_closed(&mut self, stream: StreamId) {
+        for session in self.sessions.values_mut() {
+            session.stream.take_if(|own| *own == stream);
         }
     }
 
@@ -139,7 +185,7 @@ impl PageServer {
             return None;
         }
         let expires_at = link.now + SNAPSHOT_LIFETIME;
-        let new = Session { pull, snapshot: current, stream: None, page: None, expires_at };
+        let new = Session { pull, snapshot: current, stream: None, page: None, content_len: 0, expires_at };
         let session = self.sessions.entry(peer).or_insert(new);
         session.expires_at = expires_at;
         Some(session)
@@ -176,7 +222,7 @@ pub(super) fn build_page(snapshot: &Snapshot, request: &PageRequest) -> Page {
             for (child, summary) in bucket.children().map(|child| (child, tree.summary(child))) {
                 if summary.count > 0 {
                     page.children.push((child, summary.digest));
-                    len += CHILD_LEN;
+                    len += Page::CHILD_LEN;
                 }
             }
         }

@@ -1,20 +1,14 @@
 //! One pull: descends a source's hash tree to the entries that this node lacks (SK6).
 
-use std::time::Duration;
-
-use super::merges::{MERGE_LIMIT, Merges, Origin};
+use super::draft::{Draft, Part};
+use super::merges::{CompletedPull, MERGE_LIMIT, Merges, Origin};
 use super::page_fetch::PageFetch;
 use crate::protocol::transfer::store_link::StoreLink;
-use crate::types::shared::entry::SharedEntry;
+use crate::types::node_name::NodeId;
 use crate::types::shared::store::{SharedStore, StoreUsage};
 use crate::types::shared::tree::{Bucket, FANOUT};
-use crate::types::time::Moment;
+use crate::types::time::{Moment, WallClock};
 use crate::wire::store_message::{Page, WriteRange};
-
-/// The size of the entries up to which a ready node discards a broken pull, so that imports stay whole.
-const MAX_DISCARDED_BYTES: usize = 1 << 20;
-/// After this time and this many new bytes, a node that is not ready tries another source, which may be faster.
-const SOURCE_TURN: (Duration, usize) = (Duration::from_secs(10), 64 << 10);
 
 #[derive(Debug)]
 pub(super) struct Pull {
@@ -23,32 +17,37 @@ pub(super) struct Pull {
     buckets: Vec<Bucket>,
     /// The digest of the source's snapshot, which all pages must share.
     source_digest: Option<u64>,
-    /// The new entries that are not merged yet, and what they add to the store.
-    buffer: Vec<SharedEntry>,
-    growth: StoreUsage,
-    new_bytes: usize,
+    /// The snapshot outside of `buckets`.
+    parts: Vec<Part>,
+    size: StoreUsage,
+    has_new_entries: bool,
+    has_used_draft: bool,
     /// Whether this node has refused an entry, so that the pull proves nothing.
     has_gap: bool,
-    started_at: Moment,
+    /// The size of the pages so far.
+    pub content_len: usize,
+    pub started_at: Moment,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum PullProgress {
     Running,
-    Complete,
+    Complete(CompletedPull),
     Broken,
 }
 
 impl Pull {
-    pub(super) fn start(link: &mut StoreLink<'_>, fetch: PageFetch, store: &SharedStore) -> Self {
+    pub(super) fn start(link: &mut StoreLink<'_>, source: NodeId, store: &SharedStore) -> Self {
         let mut pull = Self {
-            fetch,
+            fetch: PageFetch::new(link, source),
             buckets: vec![Bucket::ROOT],
             source_digest: None,
-            buffer: Vec::new(),
-            growth: StoreUsage::default(),
-            new_bytes: 0,
+            parts: Vec::new(),
+            size: StoreUsage::default(),
+            has_new_entries: false,
+            has_used_draft: false,
             has_gap: false,
+            content_len: 0,
             started_at: link.now,
         };
         pull.request_page(link, store);
@@ -60,53 +59,66 @@ impl Pull {
         self.fetch.request_page(link, buckets);
     }
 
-    pub(super) fn has_unmerged_entries(&self) -> bool {
-        !self.buffer.is_empty()
+    pub(super) fn has_new_entries(&self) -> bool {
+        self.has_new_entries
     }
 
-    pub(super) fn has_had_its_turn(&self, now: Moment) -> bool {
-        now.since(self.started_at) >= SOURCE_TURN.0 && self.new_bytes >= SOURCE_TURN.1
-    }
-
-    /// Takes in the requested `page`. A ready node merges all pages in one step, and any other merges each at once.
+    /// Takes in the requested `page`.
     pub(super) fn on_page(
         &mut self,
         page: Page,
         store: &SharedStore,
-        merges: &mut Merges,
-        is_ready: bool,
-        is_plausible: impl Fn(&SharedEntry) -> bool,
+        draft: &Draft,
+        now: WallClock,
     ) -> PullProgress {
         if !self.accepts(&page) {
             return PullProgress::Broken;
         }
+        self.content_len += page.content_len();
         self.buckets.truncate(self.buckets.len() - page.answered);
-        let differs = |(child, digest): &&(Bucket, u64)| store.tree().summary(*child).digest != *digest;
-        self.buckets.extend(page.children.iter().filter(differs).map(|(child, _)| *child));
-        for entry in page.entries {
-            let previous = store.entry(entry.hash());
-            if !is_plausible(&entry) {
-                self.has_gap = true;
-            } else if previous.as_ref().is_none_or(|previous| entry.beats(previous)) {
-                self.growth = self.growth.plus(StoreUsage::growth(None, &entry));
-                self.new_bytes += entry.encoded_len();
-                self.buffer.push(entry);
+        for (child, digest) in page.children {
+            if store.tree().summary(child).digest == digest {
+                self.add(Part::of_held_bucket(child, digest));
+            } else if let Some(parts) = draft.matching(child, digest) {
+                for part in parts {
+                    self.has_used_draft |= part.entry.is_some();
+                    self.add(part.clone());
+                }
+            } else {
+                self.buckets.push(child);
             }
         }
-        let is_last = self.buckets.is_empty() || planted!(PullEndsEarly);
-        if is_last || !is_ready {
-            let is_proof = is_last && !self.has_gap;
-            let receipt = page.unconfirmed.filter(|_| is_proof).map(|last| WriteRange { after: 0, last });
-            let completes_store = is_proof && (page.is_whole || planted!(ReadyFromAnySource));
-            self.merge(merges, receipt, completes_store);
+        for entry in page.entries {
+            if entry.is_plausible(now) {
+                let is_new = !store.covers(&entry);
+                self.add(Part::of_entry(entry, is_new));
+            } else {
+                self.has_gap = true;
+            }
         }
-        if is_last {
-            PullProgress::Complete
-        } else if StoreUsage::default().has_room_for(self.growth, MERGE_LIMIT) {
+        if self.buckets.is_empty() || planted!(PullEndsEarly) {
+            PullProgress::Complete(CompletedPull {
+                source: self.fetch.source,
+                digest: page.store_digest,
+                started_at: self.started_at,
+                receipt: page.unconfirmed.filter(|_| !self.has_gap).map(|last| WriteRange { after: 0, last }),
+                is_whole: !self.has_gap && (page.is_whole || planted!(ReadyFromAnySource)),
+            })
+        } else if self.is_within_limits() {
             PullProgress::Running
         } else {
             PullProgress::Broken
         }
+    }
+
+    fn add(&mut self, part: Part) {
+        self.size = self.size.plus(part.size());
+        self.has_new_entries |= part.entry.is_some();
+        self.parts.push(part);
+    }
+
+    fn is_within_limits(&self) -> bool {
+        StoreUsage::default().has_room_for(self.size, MERGE_LIMIT)
     }
 
     /// Returns whether `page` answers the request, and comes from the same snapshot as the earlier ones.
@@ -120,18 +132,35 @@ impl Pull {
         *self.source_digest.get_or_insert(page.store_digest) == page.store_digest
             && !answered.is_empty()
             && page.children.len() <= FANOUT * answered.len()
+            && page.children.is_sorted_by(|(one, _), (next, _)| {
+                one.parent() != next.parent() || one.digits() < next.digits()
+            })
             && page.children.iter().all(has_parent)
     }
 
-    pub(super) fn close(mut self, link: &mut StoreLink<'_>, merges: &mut Merges) {
-        if self.has_unmerged_entries() && self.new_bytes > MAX_DISCARDED_BYTES {
-            self.merge(merges, None, false);
+    /// Merges the whole snapshot in one step.
+    pub(super) fn complete(
+        self,
+        link: &mut StoreLink<'_>,
+        outcome: CompletedPull,
+        draft: &mut Draft,
+        merges: &mut Merges,
+    ) {
+        if self.has_used_draft {
+            *draft = Draft::default();
+        } else {
+            draft.on_unneeded(link.now);
         }
+        merges.push(self.parts.into_iter().filter_map(|part| part.entry).collect(), Origin::Pull(outcome));
+        self.fetch.report_completion(link, self.content_len);
         self.fetch.close(link);
     }
 
-    fn merge(&mut self, merges: &mut Merges, receipt: Option<WriteRange>, completes_store: bool) {
-        let origin = Origin::Peer { id: self.fetch.source, receipt, is_pull: true, completes_store };
-        merges.push(std::mem::take(&mut self.buffer), origin);
+    /// Leaves what has arrived in `draft`.
+    pub(super) fn interrupt(self, link: &mut StoreLink<'_>, draft: &mut Draft) {
+        if self.has_new_entries && self.is_within_limits() {
+            draft.update(self.parts, &self.buckets, link.now);
+        }
+        self.fetch.close(link);
     }
 }

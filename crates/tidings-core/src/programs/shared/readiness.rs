@@ -13,7 +13,7 @@ pub(super) struct Readiness {
     is_provisional: bool,
     /// Whether a saved map could not be loaded, which shows that the cluster is not new.
     has_lost_map: bool,
-    /// Whether this node has merged a whole snapshot of a ready holder.
+    /// Whether this node has merged a whole snapshot of a ready holder, or is a holder that has no room for one.
     pub has_whole_copy: bool,
     /// Until when a founder without a map expects that an existing cluster may contact it.
     pub founder_waits_until: Option<Moment>,
@@ -36,7 +36,6 @@ pub(super) struct Evidence {
     pub join_stage: JoinStage,
     /// Whether a holder may exist that this node does not see.
     pub may_miss_holder: bool,
-    pub has_overflowed: bool,
 }
 
 enum Completeness {
@@ -94,21 +93,20 @@ impl Readiness {
         std::mem::take(&mut self.is_provisional)
     }
 
-    /// Returns whether anything has changed that readers see. A holder's readiness is final, unless its store overflows.
+    /// Returns whether anything has changed that readers see. A holder's readiness is final.
     pub(super) fn review(&mut self, survey: &Survey, store: &SharedStore, evidence: Evidence) -> bool {
         // Without peers, writes are acknowledged unconfirmed, so later nodes have to wait for them.
         self.is_provisional &= !survey.live.is_empty();
         let previous = (self.is_ready, self.is_holder, self.doubt.take());
-        self.is_ready = !evidence.has_overflowed
-            && (self.is_ready_holder()
-                || match self.completeness(survey, store, evidence) {
-                    Completeness::Whole => true,
-                    Completeness::Unknown => false,
-                    Completeness::NoCopy => {
-                        self.doubt = self.find_doubt(survey, store);
-                        self.doubt.is_none()
-                    }
-                });
+        self.is_ready = self.is_ready_holder()
+            || match self.completeness(survey, store, evidence) {
+                Completeness::Whole => true,
+                Completeness::Unknown => false,
+                Completeness::NoCopy => {
+                    self.doubt = self.find_doubt(survey, store);
+                    self.doubt.is_none()
+                }
+            };
         self.is_holder |= self.is_ready && !store.is_empty();
         // The reason why a node is not ready names its peers.
         !self.is_ready || (self.is_ready, self.is_holder, self.doubt) != previous

@@ -8,11 +8,13 @@ use super::merges::Origin;
 use super::page_fetch::PageFetch;
 use super::page_server::Snapshot;
 use super::pull::PullProgress;
+use super::sources::Source;
 use crate::protocol::transfer::store_link::StoreLink;
 use crate::types::node_name::NodeId;
-use crate::types::time::WallClock;
+use crate::types::time::{Moment, WallClock};
 use crate::wire::store_message::{Page, StoreBody, StorePiece, WriteRange};
-use crate::wire::transport::StreamId;
+use crate::wire::transfer_section::FetchId;
+use crate::wire::transport::{StreamEnd, StreamId};
 
 const MAX_INCOMPLETE_PUSHES: usize = 64;
 /// An upper bound on what a push adds to its entries.
@@ -38,9 +40,9 @@ impl Participant {
                 let snapshot = self.snapshot();
                 self.server.on_datagram(link, (peer, address), &request, snapshot);
             }
-            StoreBody::Piece(piece) if piece.token == 0 => self.on_push_piece(peer, piece),
+            StoreBody::Piece(piece) if piece.token == 0 => self.on_push_piece(peer, &piece),
             StoreBody::Piece(piece) => {
-                if let Some(page) = self.fetch().and_then(|fetch| fetch.on_piece(link, piece)) {
+                if let Some(page) = self.fetch().and_then(|fetch| fetch.on_piece(link, &piece)) {
                     self.on_page(link, page, now);
                 }
             }
@@ -49,7 +51,8 @@ impl Participant {
                     fetch.on_retry(link, cookie);
                 }
             }
-            StoreBody::Busy { pull } => self.on_busy(link, pull),
+            StoreBody::Busy { pull } => self.on_busy(link, FetchId(pull)),
+            StoreBody::Claim => self.anti_entropy.claims.on_claim(link, peer),
             // These always travel in pieces.
             StoreBody::Push { .. } | StoreBody::Page(_) => {}
         }
@@ -67,8 +70,8 @@ impl Participant {
                 fetch.on_frame(link);
                 self.on_page(link, page, now);
             }
-            (StoreBody::Busy { pull }, Some(_)) => self.on_busy(link, pull),
-            (_, Some(fetch)) => fetch.fall_back(link),
+            (StoreBody::Busy { pull }, Some(_)) => self.on_busy(link, FetchId(pull)),
+            (_, Some(fetch)) => fetch.fall_back(link, StreamEnd::Refused),
             (StoreBody::Request(request), None) => {
                 let snapshot = self.snapshot();
                 self.server.on_frame(link, (peer, stream), &request, snapshot);
@@ -77,16 +80,34 @@ impl Participant {
         }
     }
 
-    pub(crate) fn on_stream_bytes(&mut self, link: &StoreLink<'_>, stream: StreamId) {
+    pub(crate) fn on_stream_bytes(&mut self, link: &StoreLink<'_>, stream: StreamId, len: usize) {
         if let Some(fetch) = self.fetch().filter(|fetch| fetch.uses(stream)) {
-            fetch.on_stream_bytes(link.now);
+            fetch.on_stream_bytes(len, link.now);
         }
     }
 
-    pub(crate) fn on_stream_closed(&mut self, link: &mut StoreLink<'_>, stream: StreamId) {
-        self.server.on_stream_closed(stream, link.now);
+    pub(crate) fn on_stream_closed(&mut self, link: &mut StoreLink<'_>, stream: StreamId, end: StreamEnd) {
+        self.server.on_stream_closed(stream);
         if let Some(fetch) = self.fetch().filter(|fetch| fetch.uses(stream)) {
-            fetch.fall_back(link);
+            fetch.fall_back(link, end);
+        }
+    }
+
+    pub(crate) fn on_progress(&mut self, peer: NodeId, FetchId(pull): FetchId, now: Moment) {
+        self.server.on_progress(peer, pull, now);
+    }
+
+    /// Ends `pull`, because its source has no place for it.
+    pub(crate) fn on_busy(&mut self, link: &mut StoreLink<'_>, FetchId(pull): FetchId) {
+        if self.fetch().is_some_and(|fetch| fetch.request.pull == pull) {
+            self.abandon_pull(link);
+        }
+    }
+
+    pub(super) fn abandon_pull(&mut self, link: &mut StoreLink<'_>) {
+        if let Some(source) = self.fetch().map(|fetch| fetch.source) {
+            self.order.on_pull_failed(source);
+            self.anti_entropy.interrupt_pull(link);
         }
     }
 
@@ -115,56 +136,61 @@ impl Participant {
         wants_response: bool,
         unconfirmed: Option<u64>,
     ) {
+        self.anti_entropy.claims.on_digest(peer, link.now);
         if !self.exchanges_with(peer) {
             return;
         }
         if digest != self.store.digest() && !(planted!(ReceiptWithoutPull) && unconfirmed.is_some()) {
-            self.anti_entropy.on_difference(peer, unconfirmed.is_some());
+            let source = Source { id: peer, digest: Some(digest) };
+            if unconfirmed.is_some() {
+                self.anti_entropy.sources.push_urgent(source);
+            } else {
+                self.anti_entropy.sources.push(source);
+            }
             if wants_response && !self.anti_entropy.is_catching_up() {
                 let digest = self.store.digest();
                 link.send(peer, StoreBody::Digest { digest, wants_response: false, unconfirmed: None });
             }
-        } else if let Some(last) = unconfirmed {
+            return;
+        }
+        self.anti_entropy.draft.on_unneeded(link.now);
+        self.retain_refusals(|id| id != peer);
+        if let Some(last) = unconfirmed {
             self.owe_receipt(peer, WriteRange { after: 0, last });
         }
     }
 
-    fn on_push_piece(&mut self, peer: NodeId, piece: StorePiece) {
-        if !self.exchanges_with(peer) {
+    fn on_push_piece(&mut self, peer: NodeId, piece: &StorePiece) {
+        if !self.exchanges_with(peer) || piece.total_len > MAX_PUSH_BYTES + PUSH_OVERHEAD {
             return;
         }
         let key = (peer, piece.checksum);
         let mut reassembly = self.pushes.remove(&key).unwrap_or_default();
-        if let Some(StoreBody::Push { writes, entries }) =
-            reassembly.add(piece, MAX_PUSH_BYTES + PUSH_OVERHEAD)
-        {
-            let origin =
-                Origin::Peer { id: peer, receipt: Some(writes), is_pull: false, completes_store: false };
-            self.merges.push(entries, origin);
-        } else {
+        let is_new = reassembly.accepts(piece.total_len, piece.checksum)
+            && reassembly.insert(piece.offset, &piece.bytes);
+        if !is_new || !reassembly.is_complete() {
             // The pieces of a push arrive together, so a full table holds almost only pushes that lost a piece.
             if self.pushes.len() >= MAX_INCOMPLETE_PUSHES {
                 self.pushes.clear();
             }
             self.pushes.insert(key, reassembly);
-        }
-    }
-
-    fn on_busy(&mut self, link: &mut StoreLink<'_>, pull: u64) {
-        if self.fetch().is_some_and(|fetch| fetch.request.pull == pull) {
-            self.anti_entropy.end_pull(link, &mut self.merges);
+        } else if let Some(Ok(StoreBody::Push { writes, entries })) =
+            reassembly.finish().map(|bytes| StoreBody::decode(&bytes))
+        {
+            self.merges.push(entries, Origin::Push { writer: peer, writes });
         }
     }
 
     fn on_page(&mut self, link: &mut StoreLink<'_>, page: Page, now: WallClock) {
         let Some(pull) = &mut self.anti_entropy.pull else { return };
-        let is_ready = self.readiness.is_ready();
-        let progress =
-            pull.on_page(page, &self.store, &mut self.merges, is_ready, |entry| entry.is_plausible(now));
-        if progress == PullProgress::Running && (is_ready || !pull.has_had_its_turn(link.now)) {
-            pull.request_page(link, &self.store);
-        } else {
-            self.anti_entropy.end_pull(link, &mut self.merges);
+        match pull.on_page(page, &self.store, &self.anti_entropy.draft, now) {
+            PullProgress::Running => {
+                self.anti_entropy.continue_pull(link, &self.contacts, &self.store, self.readiness.is_ready());
+            }
+            PullProgress::Complete(outcome) => {
+                self.anti_entropy.complete_pull(link, outcome, &mut self.merges)
+            }
+            PullProgress::Broken => self.abandon_pull(link),
         }
     }
 }

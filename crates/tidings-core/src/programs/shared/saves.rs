@@ -14,7 +14,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_BYTES_PER_MILLISECOND: usize = 10 << 10;
 /// The number of merged entries beyond which the next save is one of the whole store.
 const MAX_LISTED_ENTRIES: usize = 8_192;
-/// The same for the size of this node's writes.
+/// The same for their size, and for that of this node's writes.
 const MAX_LISTED_BYTES: usize = 4 << 20;
 
 /// A request to save the shared keys, from [`poll_shared_save`](crate::Gossiper::poll_shared_save).
@@ -66,6 +66,7 @@ pub(super) struct Saves {
     pub staged: Vec<Write>,
     /// The merged entries that are not part of any save yet, or `None` if they are too many to list.
     unsaved: Option<Vec<SharedEntry>>,
+    unsaved_bytes: usize,
     /// The number of entries that were merged, and of those that are on disk.
     merged_count: u64,
     saved_count: u64,
@@ -79,6 +80,7 @@ struct RunningSave {
     merged_count: u64,
     write_count: usize,
     overdue_at: Moment,
+    is_hung: bool,
 }
 
 impl Saves {
@@ -87,6 +89,7 @@ impl Saves {
             has_disk,
             staged: Vec::new(),
             unsaved: Some(Vec::new()),
+            unsaved_bytes: 0,
             merged_count: 0,
             saved_count: 0,
             running: None,
@@ -96,17 +99,28 @@ impl Saves {
 
     /// Records that `entry` has been merged.
     pub(super) fn queue(&mut self, entry: &SharedEntry) {
-        if self.has_disk {
-            self.merged_count += 1;
-            self.unsaved.take_if(|unsaved| unsaved.len() >= MAX_LISTED_ENTRIES);
-            if let Some(unsaved) = &mut self.unsaved {
-                unsaved.push(entry.clone());
-            }
+        self.merged_count += u64::from(self.has_disk);
+        self.include(entry);
+    }
+
+    /// Adds `entry` to the next save, without causing one.
+    pub(super) fn include(&mut self, entry: &SharedEntry) {
+        if let Some(unsaved) = self.unsaved.as_mut().filter(|_| self.has_disk) {
+            unsaved.push(entry.clone());
+            self.unsaved_bytes += entry.encoded_len();
+            self.unsaved.take_if(|unsaved| {
+                unsaved.len() > MAX_LISTED_ENTRIES || self.unsaved_bytes > MAX_LISTED_BYTES
+            });
         }
     }
 
     pub(super) fn is_failing(&self) -> bool {
         self.retry_at.is_some()
+    }
+
+    /// Returns whether to try saving `batch`. A deletion may be what a full disk needs.
+    pub(super) fn accepts(&self, batch: &SharedBatch) -> bool {
+        !self.is_failing() || batch.only_deletes() && self.running.as_ref().is_none_or(|save| !save.is_hung)
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -124,19 +138,25 @@ impl Saves {
 
     /// Returns whether the running save has just become overdue.
     pub(super) fn check_for_hang(&mut self, now: Moment) -> bool {
-        self.running.as_ref().is_some_and(|save| now >= save.overdue_at)
-            && self.retry_at.replace(now).is_none()
+        let Some(save) = self.running.as_mut().filter(|save| now >= save.overdue_at) else { return false };
+        save.is_hung = true;
+        self.retry_at.replace(now).is_none()
     }
 
     /// Starts a save if one is due. Only a holder passes its `store`, because a saved part of the store would pass for
     /// all of it after a restart.
     pub(super) fn start(&mut self, store: Option<&SharedStore>, now: Moment) -> Option<SharedSave> {
-        let has_changes = !self.staged.is_empty() || store.is_some() && !self.has_saved(self.mark());
-        if self.running.is_some() || !self.retry_at.map_or(has_changes, |retry_at| retry_at <= now) {
+        let has_merged = store.is_some() && !self.has_saved(self.mark());
+        let is_due = !self.staged.is_empty() || self.retry_at.map_or(has_merged, |retry_at| retry_at <= now);
+        if self.running.is_some() || !is_due {
             return None;
         }
         let written_len: usize = self.staged.iter().map(|write| write.batch.encoded_len).sum();
-        let merged = if store.is_some() { self.unsaved.replace(Vec::new()) } else { Some(Vec::new()) };
+        let mut merged = Some(Vec::new());
+        if store.is_some() {
+            std::mem::swap(&mut merged, &mut self.unsaved);
+            self.unsaved_bytes = 0;
+        }
         let save = SharedSave {
             store: store.cloned().unwrap_or_default(),
             merged: merged.filter(|_| written_len <= MAX_LISTED_BYTES),
@@ -147,17 +167,19 @@ impl Saves {
             merged_count: if store.is_some() { self.merged_count } else { self.saved_count },
             write_count: self.staged.len(),
             overdue_at: now + HANG_TIMEOUT + Duration::from_millis((len / MIN_BYTES_PER_MILLISECOND) as u64),
+            is_hung: false,
         });
         Some(save)
     }
 
-    /// Ends the running save. Returns the writes that it has saved or, after a failure, all staged writes.
+    /// Ends the running save. Returns the writes that it has saved. If it has failed to save one, it returns all that
+    /// are staged.
     pub(super) fn finish(&mut self, is_saved: bool, retry_at: Moment) -> Vec<Write> {
         let Some(save) = self.running.take() else { return Vec::new() };
         self.retry_at = (!is_saved).then_some(retry_at);
         if !is_saved {
             self.unsaved = None;
-            return std::mem::take(&mut self.staged);
+            return if save.write_count == 0 { Vec::new() } else { std::mem::take(&mut self.staged) };
         }
         self.saved_count = save.merged_count;
         self.staged.drain(..save.write_count).collect()

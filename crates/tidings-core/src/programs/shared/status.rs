@@ -34,7 +34,7 @@ pub struct SharedStatus {
     pub names: usize,
     /// The number of names beyond which the store takes no new one.
     pub max_names: usize,
-    /// Whether merges have taken the store so far beyond its limits that this node had to drop a record.
+    /// Whether this node lacks the writes of a live peer, because they would take its store to four times the limits.
     pub is_overgrown: bool,
     /// Whether saving the store fails or hangs.
     pub is_disk_failing: bool,

@@ -13,6 +13,7 @@ use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;
 use crate::types::shared::record::SharedRecord;
+use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
 use crate::wire::store_message::StoreBody;
 
@@ -41,6 +42,7 @@ impl ProgramKernel<'_, SharedState> {
             }
         }
         self.offer_own_writes();
+        self.publish_marker();
         self.with_store_link(|participant, link| participant.send(link, join_stage));
     }
 
@@ -54,15 +56,27 @@ impl ProgramKernel<'_, SharedState> {
 
     fn offer_own_writes(&mut self) {
         let ProgramContext { state: Some(participant), .. } = self.context() else { return };
+        let mut has_unoffered_write = std::mem::take(&mut participant.has_large_write);
         for records in std::mem::take(&mut participant.unoffered) {
             let now = self.now.moment;
             let is_due =
                 self.context().state.as_ref().is_some_and(|participant| participant.offers.is_due(now));
-            if !(is_due && self.offer(&records))
-                && let Some(participant) = self.context().state
-            {
-                participant.anti_entropy.has_change_to_announce = true;
-            }
+            has_unoffered_write |= !(is_due && self.offer(&records));
+        }
+        let now = self.now;
+        if has_unoffered_write
+            && let ProgramContext { cluster, state: Some(participant), .. } = self.context()
+        {
+            participant.on_unoffered_write(cluster.own_endpoint().name(), now);
+        }
+    }
+
+    fn publish_marker(&mut self) {
+        let ProgramContext { now, config, state, .. } = self.context();
+        if let Some(write) =
+            state.as_mut().and_then(|participant| participant.watermark.poll_marker(config, now))
+        {
+            self.publish(write);
         }
     }
 
@@ -92,6 +106,7 @@ impl Participant {
     fn needs_review(&self, circumstances: Circumstances, now: Moment) -> bool {
         let needs_contacts = !self.readiness.is_ready_holder()
             || self.confirmations.last_unconfirmed().is_some()
+            || self.has_large_write
             || self.anti_entropy.has_change_to_announce;
         self.reviewed_in != Some(circumstances)
             || self.has_stale_survey && needs_contacts
@@ -113,11 +128,7 @@ impl Participant {
         // Entries that are still being merged may be the ones that make the store whole.
         if self.merges.is_idle() {
             let was_ready_holder = self.readiness.is_ready_holder();
-            let evidence = Evidence {
-                join_stage,
-                may_miss_holder: has_rejected_owners,
-                has_overflowed: self.merges.has_overflowed,
-            };
+            let evidence = Evidence { join_stage, may_miss_holder: has_rejected_owners };
             self.has_news |= self.readiness.review(&self.survey, &self.store, evidence);
             self.anti_entropy.has_change_to_announce |= !was_ready_holder && self.readiness.is_ready_holder();
         }
@@ -127,6 +138,11 @@ impl Participant {
         }
         if is_new_round {
             self.server.expire(link);
+            self.retain_refusals(|id| link.cluster.member_state(id) == Some(MemberState::Live));
+            self.order.drop_reached_markers(&self.store);
+            if self.order.is_behind(link.cluster, &self.store) {
+                self.anti_entropy.hasten_digest();
+            }
         }
     }
 
@@ -139,28 +155,39 @@ impl Participant {
         self.has_news |= self.survey.live.len() != previous_count;
         if self.survey.live.len() > previous_count {
             self.unsettled_at = link.now;
-            self.anti_entropy.on_new_peer();
+            self.anti_entropy.hasten_digest();
             self.confirmations.restart_reminders();
         }
     }
 
     /// Sends the receipts, pushes, digests and requests that are due.
     fn send(&mut self, link: &mut StoreLink<'_>, join_stage: JoinStage) {
-        self.anti_entropy.run_timers(link, &mut self.merges);
+        if self.anti_entropy.run_timers(link) {
+            self.abandon_pull(link);
+        }
         let digest = self.store.digest();
         self.confirmations.send(link, &self.contacts, digest, self.server.is_serving());
         let is_ready_holder = self.readiness.is_ready_holder();
+        let is_idle = self.merges.is_idle() && self.anti_entropy.pull.is_none();
+        self.anti_entropy.claims.maintain(link, &self.contacts, is_idle.then_some(digest));
         if self.merges.is_idle() {
             self.send_receipts(link);
             if is_ready_holder {
                 self.anti_entropy.send_digests(link, &self.contacts, digest);
-                self.anti_entropy.pull_differences(link, &self.store);
+                if is_idle {
+                    self.order.seek_missed_offer(
+                        link,
+                        (&self.peers, &self.contacts),
+                        &mut self.anti_entropy.sources,
+                    );
+                }
+                self.anti_entropy.start_pull(link, &self.store);
             } else if !self.readiness.is_ready()
                 && join_stage != JoinStage::Joining
-                && !self.merges.has_overflowed
                 && (self.readiness.is_holder() || self.survey.holders().next().is_some())
             {
-                self.anti_entropy.pull_whole_store(link, &self.contacts, &self.store);
+                self.anti_entropy.seek_whole_store(link, &self.contacts, digest);
+                self.anti_entropy.start_pull(link, &self.store);
             }
         }
         let has_excess = self.is_compacting || self.store.named_tombstone_count() > self.max_named_tombstones;

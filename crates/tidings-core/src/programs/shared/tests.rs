@@ -2,11 +2,12 @@
 
 use super::page_server::{Snapshot, build_page};
 use super::readiness::Evidence;
+use super::sources::Source;
 use super::*;
 use crate::types::shared::batch::SharedBatch;
 use crate::types::shared::tree::Bucket;
 use crate::wire::message::Body;
-use crate::wire::store_message::{PageRequest, StoreBody, StoreMessage, StorePiece};
+use crate::wire::store_message::{PageRequest, StoreBody, StoreMessage};
 use crate::wire::transfer_section::TransferSection;
 use crate::{Gossiper, Identity, MessageSource, NodeName, SharedError, Transmit, WallClock};
 
@@ -38,20 +39,19 @@ fn run_timer(node: &mut Gossiper) {
 #[test]
 fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
     let mut readiness = Readiness::new(false, false, NOW.moment);
-    let header = Participant::new(&Config::new("test"), None, 0, NOW).header();
+    let header = Participant::new(&Config::new("test"), NodeId(2), None, 0, NOW).header();
     let holder = Peer {
         id: NodeId(1),
         header: Header { has_lost_map: false, ..header },
         is_holder: true,
         is_neighbour: true,
     };
-    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false, has_overflowed: false };
+    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false };
     let part = SharedStore::from_iter(numbered(1));
-    for (live, store, has_whole_copy, evidence, is_ready) in [
-        (vec![], SharedStore::default(), false, evidence, true),
-        (vec![holder], part.clone(), false, evidence, false),
-        (vec![holder], part.clone(), true, evidence, true),
-        (vec![holder], part, true, Evidence { has_overflowed: true, ..evidence }, false),
+    for (live, store, has_whole_copy, is_ready) in [
+        (vec![], SharedStore::default(), false, true),
+        (vec![holder], part.clone(), false, false),
+        (vec![holder], part, true, true),
     ] {
         readiness.has_whole_copy = has_whole_copy;
         readiness.review(&Survey { live, absent_holders: Vec::new() }, &store, evidence);
@@ -67,7 +67,7 @@ fn holder_of_0_1_5_is_awaited_but_neither_asked_nor_counted_as_a_copy() {
     let survey = Survey { live: vec![peer], absent_holders: Vec::new() };
     assert!(survey.contacts().is_empty() && !header.can_confirm());
     assert_eq!(survey.awaited_nodes(), [peer.id]);
-    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false, has_overflowed: false };
+    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false };
     for store in [SharedStore::default(), SharedStore::from_iter(numbered(1))] {
         let mut readiness = Readiness::new(!store.is_empty(), false, NOW.moment);
         readiness.review(&survey, &store, evidence);
@@ -77,7 +77,8 @@ fn holder_of_0_1_5_is_awaited_but_neither_asked_nor_counted_as_a_copy() {
 
 #[test]
 fn header_has_the_flag_by_which_0_2_0_recognises_its_peers() {
-    let header = Participant::new(&Config::new("test"), Some(SharedStore::default()), 0, NOW).header();
+    let header =
+        Participant::new(&Config::new("test"), NodeId(2), Some(SharedStore::default()), 0, NOW).header();
     assert_eq!(header.encode()[0] & 16, 16);
 }
 
@@ -93,14 +94,67 @@ fn large_merge_takes_several_timers_and_appears_at_once() {
 }
 
 #[test]
-fn store_stays_bounded_and_admits_that_it_is_incomplete() {
-    let mut node = founder("ann", SharedStore::default());
+fn overgrown_holder_refuses_a_merge_whole_and_takes_it_after_deletions() {
     let value = vec![0; SharedRecord::MAX_VALUE_LEN];
-    node.merge_saved_shared(NOW, (0..520).map(|index| entry(&index.to_string(), &value)).collect());
-    assert_eq!(
-        (node.shared_status().unwrap().size.keys, node.check_shared_ready()),
-        (511, Err(SharedError::Overgrown))
-    );
+    let entries =
+        |range: std::ops::Range<u32>| Vec::from_iter(range.map(|index| entry(&index.to_string(), &value)));
+    let mut node = founder("ann", SharedStore::from_iter(entries(0..500)));
+    let pull = |node: &mut Gossiper| {
+        let participant = node.program_context::<SharedState>().state.as_mut().unwrap();
+        let pull = CompletedPull {
+            source: NodeId(2),
+            digest: 7,
+            started_at: NOW.moment,
+            receipt: None,
+            is_whole: true,
+        };
+        participant.merges.push(entries(500..520), Origin::Pull(pull));
+        participant.merge_small(NOW);
+        let status = node.shared_status().unwrap();
+        (status.size.keys, status.is_overgrown, status.not_ready)
+    };
+    assert_eq!(pull(&mut node), (500, true, None));
+    assert!(matches!(node.write_shared(NOW, "new", Some(b""), 0), Err(SharedError::Full { .. })));
+    let deletion = node.shared_writer(NOW).unwrap().delete_prefix("1");
+    node.submit_shared(NOW, &deletion).unwrap();
+    assert_eq!(pull(&mut node), (409, false, None));
+}
+
+#[test]
+fn refused_store_is_pulled_again_only_after_a_change_and_a_pause() {
+    let mut sources = sources::Sources::default();
+    sources.on_refused(NodeId(2), 7, 8, NOW.moment);
+    let later = NOW.moment + Duration::from_secs(10);
+    for (digest, own_digest, now, is_pulled) in
+        [(7, 8, later, false), (9, 8, NOW.moment, false), (9, 8, later, true), (7, 9, later, true)]
+    {
+        sources.push_urgent(Source { id: NodeId(2), digest: Some(digest) });
+        assert_eq!(sources.pop(now, own_digest, false, |_| true).is_some(), is_pulled);
+    }
+}
+
+#[test]
+fn hung_disk_keeps_no_more_than_four_megabytes_of_replaced_values() {
+    let mut saves = Saves::new(true);
+    let large = entry("large", &vec![0; 500_000]);
+    for (count, is_listed) in [(8, true), (9, false), (8, true)] {
+        for _ in 0..count {
+            saves.queue(&large);
+        }
+        let save = saves.start(Some(&SharedStore::default()), NOW.moment).unwrap();
+        assert_eq!(save.changes().is_some(), is_listed);
+        saves.finish(true, NOW.moment);
+    }
+}
+
+#[test]
+fn watermark_joins_the_next_save_without_causing_one() {
+    let mut saves = Saves::new(true);
+    let store = SharedStore::default();
+    saves.include(&entry("watermark", b""));
+    assert!(saves.start(Some(&store), NOW.moment).is_none());
+    saves.queue(&entry("other", b""));
+    assert_eq!(saves.start(Some(&store), NOW.moment).unwrap().changes().unwrap().count(), 2);
 }
 
 #[test]
@@ -146,23 +200,4 @@ fn request_from_a_forged_address_gets_no_more_than_it_sent() {
     };
     let [StoreBody::Retry { cookie, .. }] = responses(0)[..] else { panic!("only a cookie is sent") };
     assert!(responses(cookie).len() > 5);
-}
-
-#[test]
-fn pieces_may_overlap_and_arrive_in_any_order() {
-    let body = StoreBody::Push { writes: WriteRange { after: 1, last: 2 }, entries: numbered(3) };
-    let bytes = body.encode();
-    let piece = |range: std::ops::Range<usize>| StorePiece {
-        token: 0,
-        checksum: crc32fast::hash(&bytes),
-        total_len: bytes.len(),
-        offset: range.start,
-        bytes: bytes[range].to_vec(),
-    };
-    let mut reassembly = Reassembly::default();
-    assert_eq!(reassembly.add(piece(0..bytes.len()), bytes.len() - 1), None);
-    for range in [60..bytes.len(), 0..20, 5..10, 30..70] {
-        assert_eq!(reassembly.add(piece(range), 1_000), None);
-    }
-    assert_eq!(reassembly.add(piece(15..35), 1_000), Some(body));
 }

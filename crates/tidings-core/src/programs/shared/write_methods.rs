@@ -2,10 +2,12 @@
 
 use super::{Participant, SharedState, SharedWriteId, SharedWriteState};
 use crate::gossiper::Gossiper;
+use crate::state::cluster::Cluster;
 use crate::types::shared::batch::{SharedBatch, SharedWriter};
 use crate::types::shared::error::SharedError;
 use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{SharedStore, StoreUsage};
+use crate::types::snapshot::MemberState;
 use crate::types::time::Time;
 
 /// The gossip intervals after which a change has reached every peer that a handover could reach.
@@ -41,7 +43,8 @@ impl Gossiper {
 
     /// Returns a writer that restores keys from a backup. Unlike [`shared_writer`](Self::shared_writer), this also
     /// works if the node waits only because a seed is silent, or because the only saved store is damaged. Its batch
-    /// ends that wait. Keys that the batch does not change keep their writer and time.
+    /// ends that wait. Keys that the batch does not change keep their writer and time, and also their stamp unless
+    /// this node may lack a write.
     ///
     /// # Errors
     /// Fails if this node is not ready for another reason.
@@ -57,6 +60,7 @@ impl Gossiper {
             name: self.name().clone(),
             now: now.wall,
             is_import,
+            is_current: is_import && participant.is_current(self.cluster()),
         })
     }
 
@@ -162,9 +166,20 @@ impl Gossiper {
 }
 
 impl Participant {
+    /// Returns whether nothing suggests that another node has a write which this one lacks (SK3).
+    fn is_current(&self, cluster: &Cluster) -> bool {
+        let is_unreachable = |id| cluster.member_state(id) == Some(MemberState::Unreachable);
+        self.readiness.is_ready_holder()
+            && self.merges.is_idle()
+            && !self.anti_entropy.is_catching_up()
+            && !self.is_overgrown()
+            && !self.order.is_behind(cluster, &self.store)
+            && !self.peers.iter().any(|(&id, peer)| peer.mark.is_some() && is_unreachable(id))
+    }
+
     /// Numbers `batch`, which takes effect once it is saved (SK3).
     fn accept(&mut self, batch: SharedBatch) -> Result<SharedWriteId, SharedError> {
-        if self.saves.is_failing() {
+        if !self.saves.accepts(&batch) {
             return Err(SharedError::Disk);
         }
         let write = self.confirmations.accept(batch);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::gossiper::Gossiper;
 use crate::gossiper::program_kernel::ProgramContext;
+use crate::programs::shared::Participant;
 use crate::programs::topic::departures::PublisherView;
 use crate::programs::topic::state::TopicsState;
 use crate::programs::topic::{Delivery, PublishError, PublisherSummary, Topic, TopicReader};
@@ -31,13 +32,14 @@ impl Gossiper {
     /// Returns a [`PublishError`], and publishes nothing, if the value is too long, if the node's space for
     /// publications is full, or if the node may not write now.
     pub fn publish(&mut self, now: Time, topic: &Topic, value: Value) -> Result<u64, PublishError> {
+        let watermark = self.shared_state().map_or(0, Participant::own_watermark);
         self.run_program::<TopicsState, _>(now, |kernel| {
             kernel.check_writable()?;
             let ProgramContext { config, own_replica, state: topics, .. } = kernel.context();
             topics.ensure_capacity(config, own_replica, topic, &value, now)?;
             kernel.check_publish_rate(value.as_bytes().len())?;
             let ProgramContext { config, own_replica, state: topics, .. } = kernel.context();
-            let (write, seq) = topics.publish(config, own_replica, topic, value, now);
+            let (write, seq) = topics.publish(config, own_replica, topic, value, watermark, now);
             kernel.write_immediately(write);
             Ok(seq)
         })
@@ -93,16 +95,31 @@ impl Gossiper {
     }
 
     /// Returns the messages and gaps from `publisher` that `reader` has not had yet, and advances the reader.
+    /// A message waits up to ten seconds for its publisher's earlier writes of shared keys.
     pub fn read_topic(&self, now: Time, reader: &mut TopicReader, publisher: NodeId) -> Vec<Delivery> {
-        self.topics().read(&self.publisher_view(now), reader, publisher)
+        let read =
+            |reader: &mut TopicReader| self.topics().read(&self.publisher_view(now), reader, publisher);
+        reader.read_after_writes(publisher, self.written_through(publisher), now.moment, read)
     }
 
     /// Shortens the position of `reader` by the publishers that are gone, and returns further publishers to
     /// [read](Self::read_topic), such as those that were forgotten while the reader was away.
     ///
-    /// Call this whenever the reader has no unread publisher, and then at least once per gossip interval.
+    /// Call this whenever the reader has no unread publisher, and then at least once per gossip interval and after
+    /// each [change of the shared keys](Self::poll_shared_change).
     pub fn tidy_topic_reader(&self, now: Time, reader: &mut TopicReader) -> Vec<NodeId> {
-        reader.tidy(&self.publisher_view(now), self.has_joined())
+        let mut unread = reader.tidy(&self.publisher_view(now), self.has_joined());
+        unread.extend(reader.ended_waits(|publisher| self.written_through(publisher), now.moment));
+        unread
+    }
+
+    /// Returns the highest watermark with which a message of `publisher` need not wait, or `None` if all have to.
+    fn written_through(&self, publisher: NodeId) -> Option<u64> {
+        let cluster = self.cluster();
+        let is_peer = publisher != cluster.local_id() && cluster.endpoint(publisher).is_some();
+        self.shared_state()
+            .filter(|_| is_peer)
+            .map_or(Some(u64::MAX), |shared| shared.written_through(publisher))
     }
 
     pub(crate) fn publisher_view(&self, now: Time) -> PublisherView<'_> {

@@ -358,6 +358,7 @@ impl Publisher {
         own_replica: &Replica,
         topic: &Topic,
         value: Value,
+        watermark: u64,
         ttl: Duration,
         now: Time,
     ) -> (WriteBatch, u64) {
@@ -377,6 +378,7 @@ impl Publisher {
             published_at: now.wall,
             value,
             has_displaced_another: std::mem::take(&mut self.has_dropped_early),
+            watermark,
         };
         let key = PublicationEntry::slot_key(slot_index);
         let value = publication.encode();

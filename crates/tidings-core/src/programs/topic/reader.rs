@@ -7,6 +7,7 @@
 mod finished;
 mod membership;
 mod resumption;
+mod write_waits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::types::time::{Moment, Time, WallClock};
 use crate::types::version::{Generation, Version};
 use finished::FinishedCursors;
 use resumption::Unrestored;
+use write_waits::WriteWait;
 
 /// One item that a [`TopicReader`] produces: a message or a gap.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub enum Delivery {
 
 /// A run of one node's messages that a reader will never get. Either they expired or were dropped before the
 /// reader got to them, or the publisher crashed before replicating them.
+///
+/// A gap of unknown size also comes before and after messages that overtake their publisher's writes of shared keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -44,6 +48,8 @@ pub struct Gap {
     pub missed: Option<u64>,
     /// `None` if the gap is about messages whose numbers no node remembers.
     pub(crate) cursor: Option<DeliveryCursor>,
+    /// Whether no message is missing, but messages have overtaken writes of shared keys.
+    pub(crate) is_about_writes: bool,
 }
 
 /// One subscriber's position in a topic. Create it with
@@ -81,6 +87,8 @@ pub struct TopicReader {
     is_unknown_publisher_gap_due: bool,
     /// When to compare the cursors with the death certificates again.
     next_review_at: Moment,
+    /// The publishers that have sent a message whose earlier writes of shared keys this node lacks.
+    write_waits: BTreeMap<NodeId, WriteWait>,
     /// Counts the changes that [`advance_past`](Self::advance_past) cannot repeat in another reader.
     revision: u64,
 }
@@ -127,6 +135,7 @@ impl TopicReader {
             outdated_position_at: None,
             is_unknown_publisher_gap_due: false,
             next_review_at: now.moment,
+            write_waits: BTreeMap::new(),
             revision: 0,
         }
     }
@@ -372,10 +381,17 @@ impl DeliveryCollector<'_> {
         self.cursor.last_read_seq = publication.seq;
         self.cursor.is_gap_reported = false;
         self.cursor.last_read_at = self.now.wall.max(publication.published_at);
-        let PublicationEntry { seq, published_at, value, .. } = publication;
+        let PublicationEntry { seq, published_at, value, watermark, .. } = publication;
         let node = self.publisher.clone();
         let cursor = DeliveryCursor(self.cursor);
-        self.deliveries.push(Delivery::Message(Publication { node, seq, at: published_at, value, cursor }));
+        self.deliveries.push(Delivery::Message(Publication {
+            node,
+            seq,
+            at: published_at,
+            value,
+            cursor,
+            watermark,
+        }));
     }
 
     /// Reports a gap if the publisher's latest messages are unread and no longer retained.
@@ -452,6 +468,7 @@ impl DeliveryCollector<'_> {
                 node: self.publisher.clone(),
                 missed,
                 cursor: Some(DeliveryCursor(self.cursor)),
+                is_about_writes: false,
             }));
         }
     }

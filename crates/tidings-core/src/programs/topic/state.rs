@@ -103,9 +103,10 @@ impl TopicsState {
         own_replica: &Replica,
         topic: &Topic,
         value: Value,
+        watermark: u64,
         now: Time,
     ) -> (WriteBatch, u64) {
-        self.publisher.publish(own_replica, topic, value, config.retention_with_margin(), now)
+        self.publisher.publish(own_replica, topic, value, watermark, config.retention_with_margin(), now)
     }
 
     /// See [`Publisher::last_dropped_seq`].

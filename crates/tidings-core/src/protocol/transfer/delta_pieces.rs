@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::lru_list::LruList;
 use super::piece_pacing::{MAX_WINDOW, PiecePacing};
+use super::reassembly::Reassembly;
 use crate::types::delta_chunk::ChunkRequest;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::node_name::NodeName;
@@ -47,12 +48,7 @@ struct PartialDelta {
     stall_deadline: Moment,
     retry_at: Moment,
     retry_count: u32,
-    /// The length and CRC-32 of the whole encoded delta. `None` until the first piece arrives.
-    total_len_and_checksum: Option<(u32, u32)>,
-    /// The prefix of the encoded delta that has arrived without a gap.
-    contiguous_bytes: Vec<u8>,
-    /// The pieces that arrived after a gap, by offset.
-    out_of_order_pieces: BTreeMap<u32, Vec<u8>>,
+    reassembly: Reassembly,
     /// The number of new pieces still expected in response to the last request.
     pieces_outstanding: u32,
     /// The offset that was last requested again.
@@ -92,15 +88,14 @@ impl PartialDelta {
     /// piece, because the others may merely be waiting in a queue.
     fn next_request(&mut self, retry_at: Moment) -> PieceRequest {
         self.retry_at = retry_at;
-        let offset = u32::try_from(self.contiguous_bytes.len()).expect("a delta's total length is a u32");
-        let gap_pieces = self.out_of_order_pieces.first_key_value().map(|(&next_offset, bytes)| {
-            (next_offset - offset)
-                .div_ceil(u32::try_from(bytes.len().max(MIN_PIECE_LEN)).unwrap_or(u32::MAX))
-                .min(self.pacing.window())
+        let offset = u32::try_from(self.reassembly.len()).expect("a delta's total length is a u32");
+        let gap_pieces = self.reassembly.out_of_order_pieces().next().map(|(next_offset, len)| {
+            let count = (next_offset - self.reassembly.len()).div_ceil(len.max(MIN_PIECE_LEN));
+            u32::try_from(count).unwrap_or(u32::MAX).min(self.pacing.window())
         });
         let window = self.pacing.window();
         let count = if self.pacing.can_repeat_bursts() {
-            let buffered_count = u32::try_from(self.out_of_order_pieces.len()).unwrap_or(window);
+            let buffered_count = u32::try_from(self.reassembly.out_of_order_pieces().len()).unwrap_or(window);
             self.pieces_outstanding = window.saturating_sub(buffered_count).max(1);
             window
         } else if self.retry_count == 0 {
@@ -129,33 +124,16 @@ impl PartialDelta {
         }
     }
 
-    /// Stores `piece`, and returns whether it was new and could be buffered. Pieces may arrive in any order,
-    /// and may overlap if the sender has changed their size.
+    /// Stores `piece`, and returns whether it was new and could be buffered.
     fn insert_piece(&mut self, piece: &Piece, now: Moment) -> bool {
-        let piece_start = piece.offset as usize;
-        let assembled_len = self.contiguous_bytes.len();
-        let has_capacity =
-            piece_start <= assembled_len || self.out_of_order_pieces.len() < MAX_WINDOW as usize;
-        if piece_start + piece.bytes.len() <= assembled_len
-            || self.out_of_order_pieces.contains_key(&piece.offset)
-            || !has_capacity
-        {
-            return false;
-        }
-        self.pieces_outstanding = self.pieces_outstanding.saturating_sub(1);
-        self.out_of_order_pieces.insert(piece.offset, piece.bytes.clone());
-        while let Some(first_piece) = self
-            .out_of_order_pieces
-            .first_entry()
-            .filter(|first_piece| *first_piece.key() as usize <= self.contiguous_bytes.len())
-        {
-            let (offset, bytes) = first_piece.remove_entry();
-            let overlap = self.contiguous_bytes.len() - offset as usize;
-            self.contiguous_bytes.extend_from_slice(bytes.get(overlap..).unwrap_or_default());
+        let assembled_len = self.reassembly.len();
+        let is_new = self.reassembly.insert(piece.offset as usize, &piece.bytes);
+        self.pieces_outstanding = self.pieces_outstanding.saturating_sub(is_new.into());
+        if self.reassembly.len() > assembled_len {
             self.retry_count = 0;
             self.stall_deadline = now + STALL_TIMEOUT;
         }
-        true
+        is_new
     }
 }
 
@@ -201,9 +179,7 @@ impl DeltaReassembler {
             stall_deadline: now + STALL_TIMEOUT,
             retry_at,
             retry_count: 0,
-            total_len_and_checksum: None,
-            contiguous_bytes: Vec::new(),
-            out_of_order_pieces: BTreeMap::new(),
+            reassembly: Reassembly::default(),
             pieces_outstanding: 0,
             retried_offset: None,
             pacing,
@@ -241,8 +217,7 @@ impl DeltaReassembler {
             self.partial_deltas.remove(&fetch);
             return ReassemblyOutcome::Invalid("too_large");
         }
-        let len_and_checksum = (piece.total, piece.checksum);
-        if *partial.total_len_and_checksum.get_or_insert(len_and_checksum) != len_and_checksum {
+        if !partial.reassembly.accepts(piece.total as usize, piece.checksum) {
             // The sender has encoded the delta anew. Starting again with it could go on for ever.
             self.partial_deltas.remove(&fetch);
             return ReassemblyOutcome::Invalid("stale");
@@ -254,7 +229,7 @@ impl DeltaReassembler {
             return ReassemblyOutcome::Ignored;
         }
         partial.pacing.on_new_piece(now, timeout);
-        if partial.contiguous_bytes.len() < piece.total as usize {
+        if !partial.reassembly.is_complete() {
             // On a slow link, the rest of the burst is still in transit, and an early retry would only add
             // congestion.
             partial.retry_at = now + partial.pacing.retry_delay(timeout, partial.retry_count);
@@ -268,10 +243,8 @@ impl DeltaReassembler {
             return ReassemblyOutcome::Unsolicited;
         };
         self.last_completed = Some((fetch, partial.pacing));
-        if crc32fast::hash(&partial.contiguous_bytes) != piece.checksum {
-            return ReassemblyOutcome::Invalid("checksum");
-        }
-        match TransferPart::decode(&partial.contiguous_bytes) {
+        let Some(bytes) = partial.reassembly.finish() else { return ReassemblyOutcome::Invalid("checksum") };
+        match TransferPart::decode(&bytes) {
             Ok(mut part) if part.delta().owner == owner => {
                 for (_, entry) in &mut part.delta_mut().entries {
                     *entry = entry.with_ttl_reduced_by(piece.age);

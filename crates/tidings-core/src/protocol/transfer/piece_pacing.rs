@@ -8,7 +8,7 @@ use crate::types::time::Moment;
 
 /// The maximum number of pieces that are requested at a time.
 pub(super) const MAX_WINDOW: u32 = 16;
-const MIN_WINDOW: u32 = 2;
+pub(crate) const MIN_WINDOW: u32 = 2;
 /// The time for which one burst should occupy a link, because probes have to queue behind it. On a long path it
 /// may take as long as the timeout, or the link would be idle for most of each round trip.
 const BURST_TIME: Duration = Duration::from_millis(120);
@@ -28,18 +28,18 @@ pub(crate) struct PiecePacing {
 }
 
 impl PiecePacing {
-    pub(super) fn window(&self) -> u32 {
+    pub(crate) fn window(&self) -> u32 {
         self.window.max(MIN_WINDOW)
     }
 
     /// Returns how long to wait for the next piece, given the `timeout` for an idle link.
-    pub(super) fn retry_delay(&self, timeout: Duration, retry_count: u32) -> Duration {
+    pub(crate) fn retry_delay(&self, timeout: Duration, retry_count: u32) -> Duration {
         let delay = timeout.max(2 * self.piece_spacing.unwrap_or_default()) + self.queue_delay;
         (delay * (1 << retry_count)).min(MAX_BACKOFF).max(timeout)
     }
 
     /// Returns whether the link is so fast that repeating a whole burst costs less than a round trip for each gap.
-    pub(super) fn can_repeat_bursts(&self) -> bool {
+    pub(crate) fn can_repeat_bursts(&self) -> bool {
         self.piece_spacing.is_some_and(|spacing| spacing * MAX_WINDOW + self.queue_delay < BURST_TIME / 4)
     }
 
@@ -47,12 +47,12 @@ impl PiecePacing {
         self.last_piece_at.is_some()
     }
 
-    pub(super) fn on_request(&mut self) {
+    pub(crate) fn on_request(&mut self) {
         self.last_piece_at = None;
         self.queue_delay -= self.queue_delay / 8;
     }
 
-    pub(super) fn on_new_piece(&mut self, now: Moment, timeout: Duration) {
+    pub(crate) fn on_new_piece(&mut self, now: Moment, timeout: Duration) {
         let Some(previous_at) = self.last_piece_at.replace(now) else { return };
         let pause = now.since(previous_at);
         let spacing = self.piece_spacing.map_or(pause, |earlier| (3 * earlier + pause) / 4);
@@ -63,7 +63,7 @@ impl PiecePacing {
     }
 
     /// Records that a piece was requested again although it was on its way.
-    pub(super) fn on_needless_retry(&mut self, timeout: Duration) {
+    pub(crate) fn on_needless_retry(&mut self, timeout: Duration) {
         self.window /= 2;
         self.queue_delay = (2 * self.queue_delay + timeout).min(MAX_BACKOFF);
     }

@@ -11,14 +11,15 @@ use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::{self, Outbox};
 use crate::types::config::Config;
+use crate::types::machine::is_same_machine;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 use crate::wire::message::{Body, Message};
 use crate::wire::size::MESSAGE_OVERHEAD;
 use crate::wire::store_message::{STORE_PIECE_OVERHEAD, StoreBody, StoreMessage, StorePiece};
-use crate::wire::transfer_section::TransferSection;
-use crate::wire::transport::{StreamId, Transmit};
+use crate::wire::transfer_section::{Progress, TransferSection};
+use crate::wire::transport::{StreamEnd, StreamId, Transmit};
 
 /// Sends the messages of the shared keys during one `Gossiper` call.
 pub(crate) struct StoreLink<'a> {
@@ -51,6 +52,12 @@ impl EncodedBody {
 impl StoreLink<'_> {
     pub(crate) fn response_timeout(&self, peer: NodeId) -> Duration {
         self.rtt_estimator.response_timeout(Some(peer), self.config.interval)
+    }
+
+    /// Returns whether `peer` runs on this node's machine.
+    pub(crate) fn is_local(&self, peer: NodeId) -> bool {
+        let own_ip = self.cluster.own_endpoint().address().ip();
+        self.cluster.endpoint(peer).is_some_and(|peer| is_same_machine(peer.address().ip(), own_ip))
     }
 
     /// Returns how many bytes of a page or a push fit into one datagram on the path to `peer`.
@@ -91,9 +98,28 @@ impl StoreLink<'_> {
         }
     }
 
-    /// Opens a stream to `peer`, unless streams to its address are known to fail.
+    pub(crate) fn report_progress(&mut self, peer: NodeId, progress: Progress) {
+        if let Some(address) = self.routes.address_to_try(peer) {
+            self.outbox.send_transfer_section(self.cluster, address, TransferSection::Progress(progress));
+        }
+    }
+
+    /// Records how a stream to `peer` has fared, where `None` is a success.
+    pub(crate) fn record_stream_outcome(&mut self, peer: NodeId, failure: Option<StreamEnd>) {
+        match (self.routes.stream_address(peer), failure) {
+            (Some(address), Some(failure)) => _ = self.streams.record_failure(address, failure, self.now),
+            (Some(address), None) => self.streams.record_success(address),
+            (None, _) => {}
+        }
+    }
+
+    /// Opens a stream to `peer`, unless streams to its address are known to fail, or stall at any address. Behind a
+    /// firewall, each new source would otherwise cost another stall.
     pub(crate) fn open_stream(&mut self, peer: NodeId) -> Option<StreamId> {
         let to = self.routes.stream_address(peer).filter(|&to| !self.streams.is_blocked(to, self.now))?;
+        if self.streams.blocked_addresses(self.now).any(|(_, failure)| failure == StreamEnd::Stalled) {
+            return None;
+        }
         let stream = self.streams.allocate_stream_id();
         self.outbox.transmits.push_back(Transmit::Open { stream, to });
         Some(stream)

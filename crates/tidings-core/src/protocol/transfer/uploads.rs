@@ -22,12 +22,21 @@ pub(crate) const MAX_SMALL_UPLOAD_BYTES: usize = 8 << 10;
 pub(crate) const MIN_WAIT: Duration = Duration::from_millis(500);
 /// The longest time for which a peer can be told to wait.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The time between two reports of a fetch's progress. The first report waits twice as long, and for
+/// [`SLOW_START_ROUND_TRIPS`].
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// The round trips during which the speed of a new stream says little about its link.
+const SLOW_START_ROUND_TRIPS: u32 = 8;
 /// The maximum number of owners whose uploads are limited at a time.
 const MAX_OWNERS: usize = 64;
 /// The maximum number of peers whose speed is remembered.
 const MAX_PEERS: usize = 1_024;
 /// The time for which a fetch's last report is remembered.
 const REPORT_LIFETIME: Duration = Duration::from_secs(60);
+
+pub(crate) fn first_report_delay(round_trip_time: Duration) -> Duration {
+    2 * REPORT_INTERVAL + SLOW_START_ROUND_TRIPS * round_trip_time
+}
 
 /// How a peer's last large fetch went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +122,11 @@ impl Uploads {
     /// Returns whether `peer` is being served, or is waiting for its turn.
     pub(crate) fn knows(&self, peer: NodeId) -> bool {
         self.by_owner.values().any(|places| places.knows(peer))
+    }
+
+    /// Returns whether `peer` was told to wait for its turn to fetch `owner`.
+    pub(crate) fn is_waiting(&self, owner: NodeId, peer: NodeId) -> bool {
+        self.by_owner.get(&owner).is_some_and(|places| places.is_waiting(peer))
     }
 
     /// Returns whether some peer has to wait for its turn.

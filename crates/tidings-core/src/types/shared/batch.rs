@@ -13,10 +13,10 @@ use crate::types::time::WallClock;
 /// The records of one request, which a node saves and applies in one step. Cloning a batch copies no data.
 #[derive(Debug, Clone, Default)]
 pub struct SharedBatch {
-    /// Records with distinct names, sorted by name.
+    /// The records to write, which have distinct names and are sorted by name.
     pub(crate) entries: Arc<Vec<SharedEntry>>,
-    /// The effect of each entry.
-    effects: Arc<[SharedEffect]>,
+    /// The same records with their effects, and those that an import leaves alone.
+    effects: Arc<[(SharedRecord, SharedEffect)]>,
     pub(crate) growth: StoreUsage,
     pub(crate) encoded_len: usize,
     pub(crate) max_value_len: usize,
@@ -33,7 +33,7 @@ pub enum SharedEffect {
     Changed,
     /// The key is deleted.
     Deleted,
-    /// The key only gets a new stamp.
+    /// The key gets at most a new stamp.
     Unchanged,
 }
 
@@ -41,26 +41,35 @@ pub enum SharedEffect {
 type Writes<'a> = BTreeMap<&'a str, (Option<&'a [u8]>, u64)>;
 
 impl SharedBatch {
-    /// Returns the records, sorted by name.
+    /// Returns the new records, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &SharedRecord> {
         self.entries.iter().filter_map(SharedEntry::record)
     }
 
-    /// Returns the records with their effects, sorted by name.
+    /// Returns the records of all keys in the request with their effects, sorted by name.
     pub fn effects(&self) -> impl Iterator<Item = (&SharedRecord, SharedEffect)> {
-        self.records().zip(self.effects.iter().copied())
+        self.effects.iter().map(|(record, effect)| (record, *effect))
     }
 
-    /// Returns the number of records.
+    /// Returns the number of [effects](Self::effects).
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.effects.len()
     }
 
-    /// Returns whether the request wrote nothing.
+    /// Returns whether the request has no effect that another node could confirm.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.effects.is_empty()
+    }
+
+    /// Returns whether the request relies on records that earlier ones have written, which may be unconfirmed.
+    pub(crate) fn relies_on_store(&self) -> bool {
+        self.is_empty() || self.entries.len() < self.len()
+    }
+
+    pub(crate) fn only_deletes(&self) -> bool {
+        !self.is_empty() && self.effects().all(|(record, _)| record.is_deleted())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&SharedRecord> {
@@ -78,6 +87,8 @@ pub struct SharedWriter {
     pub(crate) name: NodeName,
     pub(crate) now: WallClock,
     pub(crate) is_import: bool,
+    /// Whether the node has no reason to think that it lacks a write, which an unchanged key would have to beat.
+    pub(crate) is_current: bool,
 }
 
 impl SharedWriter {
@@ -142,18 +153,23 @@ impl SharedWriter {
                 (Some(_), Some(_)) => SharedEffect::Changed,
             };
             let record = match existing.filter(|_| self.is_import && effect == SharedEffect::Unchanged) {
+                // A pending record may still be dropped.
+                Some(record) if self.is_current && self.store.record(name) == Some(record) => {
+                    effects.push((record.clone(), effect));
+                    continue;
+                }
                 Some(record) => record.restamped(self.now),
                 None => {
                     let previous_stamp = previous.as_ref().map(SharedEntry::stamp);
                     SharedRecord::new(name, value, flags, &self.name, previous_stamp, self.now)
                 }
             };
+            effects.push((record.clone(), effect));
             let entry = SharedEntry::from(record);
             batch.growth = batch.growth.plus(StoreUsage::growth(previous.as_ref(), &entry));
             batch.encoded_len += entry.encoded_len();
             batch.max_value_len = batch.max_value_len.max(value.map_or(0, <[u8]>::len));
             entries.push(entry);
-            effects.push(effect);
         }
         SharedBatch { entries: entries.into(), effects: effects.into(), ..batch }
     }
@@ -181,13 +197,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_import_keeps_its_writer_and_beats_an_older_concurrent_write() {
+    fn import_at_a_lagging_node_keeps_its_writer_and_beats_an_older_concurrent_write() {
         let writer = |name, store: &SharedStore, now, is_import| SharedWriter {
             store: store.clone(),
             pending: Vec::new(),
             name: NodeName::new(name).unwrap(),
             now: WallClock(now),
             is_import,
+            is_current: false,
         };
         let write = |writer: SharedWriter, value: &[u8]| writer.write([("color", Some(value), 0)]).unwrap();
         let mut store = SharedStore::default();

@@ -50,7 +50,7 @@ pub enum SharedError {
     /// The node is stopping.
     #[error("the node is stopping and no longer accepts writes")]
     Leaving,
-    /// Merging has taken the store so far beyond its limits that this node had to drop a record.
+    /// The node has no copy yet, and the cluster's is too far beyond the limits for it to hold.
     #[error("the shared keys are unavailable, because they have grown to four times their limits")]
     Overgrown,
     /// No known node has a shared key, but not every seed has answered, so the cluster may not be new.

@@ -8,12 +8,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::SharedError;
 use crate::types::key_value::{Key, Value};
-use crate::types::node_name::NodeName;
+use crate::types::node_name::{NodeId, NodeName};
 use crate::types::time::WallClock;
 
 /// The length of a [`NameHash`].
 pub(crate) const HASH_LEN: usize = 12;
 const NAME_OFFSET: usize = HASH_LEN + 8 + 1;
+
+/// What the name of a watermark has before its writer's ID.
+const WATERMARK_PREFIX: &str = "tidings/writer/";
 
 // These offsets count from the start of the fields.
 const TOMBSTONE_OFFSET: usize = 8;
@@ -28,6 +31,10 @@ pub struct NameHash(pub(crate) [u8; HASH_LEN]);
 impl NameHash {
     pub(crate) fn of(name: &str) -> Self {
         Self(*Sha256::digest(name).first_chunk().expect("32 bytes hold 12"))
+    }
+
+    pub(crate) fn of_watermark(writer: NodeId) -> Self {
+        Self::of(&watermark_name(writer))
     }
 
     pub(crate) fn to_number(self) -> u128 {
@@ -90,6 +97,17 @@ impl SharedRecord {
             value.unwrap_or_default(),
         ];
         Self::assemble(name, &fields.concat())
+    }
+
+    /// Creates the tombstone that a store has only together with all earlier writes of `writer` (SK11).
+    pub(crate) fn watermark(writer: &NodeName, previous_stamp: u64, now: WallClock) -> Self {
+        Self::new(&watermark_name(writer.id()), None, 0, writer, Some(previous_stamp), now)
+    }
+
+    pub(crate) fn is_watermark(&self) -> bool {
+        self.is_deleted()
+            && self.name_bytes().starts_with(WATERMARK_PREFIX.as_bytes())
+            && NodeName::new(self.writer()).is_ok_and(|writer| self.name() == watermark_name(writer.id()))
     }
 
     /// Returns this record with the stamp of a write at `now`, but with the same writer and time (SK3).
@@ -226,6 +244,10 @@ impl fmt::Debug for SharedRecord {
             .field("writer", &self.writer())
             .finish_non_exhaustive()
     }
+}
+
+fn watermark_name(writer: NodeId) -> String {
+    format!("{WATERMARK_PREFIX}{:016x}", writer.0)
 }
 
 fn next_stamp(previous: Option<u64>, now: WallClock) -> u64 {

@@ -11,6 +11,7 @@ use super::entry::{CompactTombstone, SharedEntry};
 use super::name_tree::{NameTree, end_of};
 use super::record::{NameHash, SharedRecord};
 use super::tree::{Bucket, HashTree};
+use crate::types::node_name::NodeId;
 use crate::types::time::WallClock;
 
 /// The index that readers see for names that have no entry. It is the same on every node and in every run.
@@ -24,11 +25,13 @@ pub(crate) const MAX_NAMED_TOMBSTONES: usize = 8_192;
 #[derive(Clone, Default)]
 pub struct SharedStore {
     tree: HashTree,
-    /// The records, each with the number of the last change of its key's content.
+    /// The records other than watermarks, each with the number of the last change of its key's content.
     by_name: NameTree,
     /// The stamps and hashes of the tombstones that have names.
     named_tombstones: RedBlackTreeSetSync<(u64, NameHash)>,
     usage: StoreUsage,
+    /// Watermarks are tombstones, but neither listed nor compacted.
+    watermark_count: usize,
     change_count: u64,
     /// The number of the last change that a compact tombstone stands for. It may concern any prefix.
     compact_change: u64,
@@ -64,8 +67,6 @@ pub(crate) struct StoreUsage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MergeOutcome {
     Lost,
-    /// The entry would have taken the store beyond the limit.
-    NoRoom,
     /// The entry has won, but gives its key the same content.
     Restamped,
     Changed,
@@ -238,6 +239,11 @@ impl SharedStore {
         self.tree.get(hash)
     }
 
+    /// Returns the stamp of the watermark of `writer`, or 0 if there is none.
+    pub(crate) fn watermark(&self, writer: NodeId) -> u64 {
+        self.entry(NameHash::of_watermark(writer)).map_or(0, |entry| entry.stamp())
+    }
+
     pub(crate) fn digest(&self) -> u64 {
         self.tree.summary(Bucket::ROOT).digest
     }
@@ -251,19 +257,15 @@ impl SharedStore {
     }
 
     pub(crate) fn has_compact_tombstones(&self) -> bool {
-        self.named_tombstones.size() < (self.usage.names - self.usage.keys).cast_unsigned()
+        self.named_tombstones.size() + self.watermark_count
+            < (self.usage.names - self.usage.keys).cast_unsigned()
     }
 
     /// Stores `entry` if it beats the current one of its name (SK2).
-    pub(crate) fn merge(&mut self, entry: &SharedEntry, limit: Option<StoreUsage>) -> MergeOutcome {
+    pub(crate) fn merge(&mut self, entry: &SharedEntry) -> MergeOutcome {
         let previous = self.entry(entry.hash());
         if previous.as_ref().is_some_and(|previous| !entry.beats(previous)) {
             return MergeOutcome::Lost;
-        }
-        if limit.is_some_and(|limit| {
-            !self.usage.has_room_for(StoreUsage::growth(previous.as_ref(), entry), limit)
-        }) {
-            return MergeOutcome::NoRoom;
         }
         self.replace(previous.as_ref(), entry)
     }
@@ -283,12 +285,16 @@ impl SharedStore {
         if let Some(tombstone) = old.filter(|old| old.is_deleted()) {
             self.named_tombstones.remove_mut(&(tombstone.stamp(), hash));
         }
-        let is_changed = match (old, entry.record()) {
+        let is_watermark = entry.record().is_some_and(SharedRecord::is_watermark);
+        self.watermark_count += usize::from(is_watermark);
+        self.watermark_count -= usize::from(old.is_some_and(SharedRecord::is_watermark));
+        let new = entry.record().filter(|_| !is_watermark);
+        let is_changed = match (old, new) {
             (Some(old), Some(new)) => !old.has_same_content(new),
             (Some(old), None) => !old.is_deleted(),
             (None, Some(_)) => true,
             // From the first compact tombstone on, no prefix can be known to be unwritten.
-            (None, None) => self.compact_change == 0,
+            (None, None) => self.compact_change == 0 && !is_watermark,
         };
         self.change_count += u64::from(is_changed);
         let change = if is_changed {
@@ -296,7 +302,7 @@ impl SharedStore {
         } else {
             old.and_then(|old| self.by_name.get(old.name_bytes())).map_or(0, |(_, change)| change)
         };
-        if let Some(record) = entry.record() {
+        if let Some(record) = new {
             self.by_name.insert(record.clone(), change);
             if record.is_deleted() {
                 self.named_tombstones.insert_mut((record.stamp(), hash));
@@ -319,7 +325,7 @@ impl SharedStore {
 impl Extend<SharedEntry> for SharedStore {
     fn extend<I: IntoIterator<Item = SharedEntry>>(&mut self, entries: I) {
         for entry in entries {
-            self.merge(&entry, None);
+            self.merge(&entry);
             // A journal can have far more tombstones with names than its node ever held at once.
             if self.named_tombstone_count() > MAX_NAMED_TOMBSTONES && self.has_compact_tombstones() {
                 self.compact_oldest_tombstone();

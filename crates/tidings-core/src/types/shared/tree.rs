@@ -43,7 +43,7 @@ impl Bucket {
         Self::new(self.depth.checked_sub(1)?, self.digits >> 4)
     }
 
-    fn hashes(self) -> Range<u128> {
+    pub(crate) fn hashes(self) -> Range<u128> {
         let shift = 4 * (HASH_DIGITS - self.depth);
         self.digits << shift..(self.digits + 1) << shift
     }

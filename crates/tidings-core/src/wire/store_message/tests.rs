@@ -50,6 +50,7 @@ fn samples() -> Vec<(StoreBody, Vec<u8>)> {
         (StoreBody::Piece(piece), b"\x06\0\0\0\0\0\0\0\x01\0\0\0\x02\x04\x03x".to_vec()),
         (StoreBody::Retry { pull: 1, cookie: 2 }, b"\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02".to_vec()),
         (StoreBody::Busy { pull: 1 }, b"\x08\0\0\0\0\0\0\0\x01".to_vec()),
+        (StoreBody::Claim, b"\x08\0\0\0\0\0\0\0\0".to_vec()),
     ]
 }
 

@@ -21,8 +21,9 @@ use crate::http::server::connection_limit::ConnectionLimiter;
 
 /// How long a write may make no progress before the connection is closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a client may take to send the whole request body.
+/// How long a client may take to send each [`BODY_STEP_BYTES`] of a request body, and the rest of it.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const BODY_STEP_BYTES: usize = 64 << 10;
 /// The timeout that replaces the write and body timeouts while the server is short of memory or connections.
 const OVERLOADED_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -147,6 +148,7 @@ pub(super) struct ReadTimeoutBody {
     body: Body,
     deadline: StallDeadline,
     received_bytes_charge: MemoryCharge,
+    bytes_since_renewal: usize,
     timed_out: Arc<AtomicBool>,
 }
 
@@ -159,6 +161,7 @@ impl ReadTimeoutBody {
             body,
             deadline: StallDeadline::new(BODY_TIMEOUT, limits),
             received_bytes_charge: received_charge,
+            bytes_since_renewal: 0,
             timed_out,
         }
     }
@@ -178,7 +181,13 @@ impl HttpBody for ReadTimeoutBody {
             return Poll::Ready(Some(Err(axum::Error::new(error))));
         };
         if let Some(Ok(frame)) = &frame {
-            self.received_bytes_charge.grow(frame.data_ref().map_or(0, Bytes::len));
+            let len = frame.data_ref().map_or(0, Bytes::len);
+            self.received_bytes_charge.grow(len);
+            self.bytes_since_renewal += len;
+            if self.bytes_since_renewal >= BODY_STEP_BYTES {
+                self.bytes_since_renewal = 0;
+                self.deadline.timer = None;
+            }
         }
         Poll::Ready(frame)
     }
@@ -233,6 +242,17 @@ mod tests {
             }
         });
         WriteTimeoutStream::new(server, test_limits()).write_all(&[0; 10]).await.expect("it makes progress");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_request_body_may_take_minutes() {
+        let slow_stream = stream::unfold(20, |count| async move {
+            sleep(BODY_TIMEOUT / 3).await;
+            (count > 0).then(|| (Ok::<_, io::Error>(vec![0; BODY_STEP_BYTES / 2]), count - 1))
+        });
+        let limits = ClientResourceLimits { memory_budget: MemoryBudget::new(1 << 20), ..test_limits() };
+        let body = ReadTimeoutBody::new(Body::from_stream(slow_stream), limits, Arc::default());
+        assert_eq!(to_bytes(Body::new(body), 1 << 20).await.unwrap().len(), 10 * BODY_STEP_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidings::internal::shared::{
-    SharedItem, SharedScope, SharedStore, delete_starting_with, peek, ready_store, scope_changed,
+    SharedItem, SharedScope, SharedStore, delete_starting_with, is_overgrown, peek, ready_store,
+    scope_changed,
 };
 use tidings::internal::{may_miss_running_member, unheard_seeds};
 use tidings::shared::{SharedError, SharedKeys, SharedWrite};
@@ -170,6 +171,11 @@ impl AppState {
     async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {
         if let Some(warning) = self.cut_off_warning().await {
             return Ok(Some(warning));
+        }
+        if is_overgrown(&self.node.shared()?)? {
+            return Ok(Some(
+                "possibly stale: the shared keys are too large for this node to take in its peers' writes",
+            ));
         }
         let warning = "possibly stale: some members have been missing since this node started";
         Ok((!self.catalog.state_gaps().await?.missing.is_empty()).then_some(warning))

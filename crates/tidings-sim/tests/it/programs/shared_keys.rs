@@ -1,6 +1,8 @@
 //! Shared keys: writes, confirmations, readiness and leaving.
 
+mod catch_up;
 mod large_stores;
+mod message_order;
 
 use tidings_core::{Config, Key, SharedError, SharedRecord, SharedStatus, SharedWriteState, Value};
 use tidings_sim::internal::generate_scenario;
@@ -164,7 +166,7 @@ fn write_is_confirmed_only_once_another_disk_has_it() {
         assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Unconfirmed);
         assert_eq!(status(&sim, nodes[0]).keepers, [sim.core(nodes[0]).name().clone()]);
         assert_eq!(status(&sim, nodes[0]).missing_copies, 1);
-        assert_eq!(sim.write_shared(nodes[1], "color", None), Err(SharedError::Disk));
+        assert_eq!(sim.write_shared(nodes[1], "color", Some(b"tan")), Err(SharedError::Disk));
         fail(&mut sim, nodes[1], false);
         assert_settles_on(&mut sim, "color", Some("green"));
         assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Confirmed);
@@ -180,6 +182,23 @@ fn write_that_cannot_be_saved_changes_nothing() {
     assert_eq!(sim.core(nodes[0]).shared_write_state(&record), SharedWriteState::Failed);
     sim.break_disk(nodes[0], false);
     assert_settles_on(&mut sim, "color", Some("red"));
+}
+
+#[test]
+fn deletion_is_tried_after_a_failed_save_but_not_during_a_hung_one() {
+    let (mut sim, nodes) = start_with_key(2, &durable_config());
+    sim.break_disk(nodes[0], true);
+    sim.hang_disk(nodes[1], true);
+    for &node in &nodes {
+        set(&mut sim, node, "size", "9");
+    }
+    sim.run(5 * SECOND + SECOND / 2);
+    assert_eq!(sim.write_shared(nodes[1], "color", None), Err(SharedError::Disk));
+    sim.break_disk(nodes[0], false);
+    assert_eq!(sim.write_shared(nodes[0], "color", Some(b"")), Err(SharedError::Disk));
+    sim.write_shared(nodes[0], "color", None).unwrap();
+    sim.run(SECOND / 10);
+    assert_eq!(get(&sim, nodes[0], "color"), Ok(None));
 }
 
 /// Starts five nodes and crashes the worst-ranked, whose disk alone has `size`.

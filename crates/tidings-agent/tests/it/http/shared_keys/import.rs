@@ -164,7 +164,7 @@ fn full_store_survives_an_export_and_an_import() {
         assert_eq!(source.get_json("/v1/status")["shared"]["bytes"], 64 << 20);
         let backup = source.run_cli_ok(&["shared", "export"]);
         assert_eq!(import(&target, &backup, &["--wait", "5m"]).exit_code, Some(0));
-        let restored = shared_import::parse(&target.run_cli_ok(&["shared", "export"])).unwrap();
+        let restored = shared_import::parse(target.run_cli_ok(&["shared", "export"])).unwrap();
         assert!(restored.iter().eq(shared_import::parse(&original).unwrap().iter()));
     }
 }

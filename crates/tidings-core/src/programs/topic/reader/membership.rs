@@ -18,7 +18,12 @@ use crate::types::time::WallClock;
 use crate::types::version::Version;
 
 fn unknown_size_gap(node: &NodeName, cursor: TopicCursor) -> Delivery {
-    Delivery::Gap(Gap { node: node.clone(), missed: None, cursor: Some(DeliveryCursor(cursor)) })
+    Delivery::Gap(Gap {
+        node: node.clone(),
+        missed: None,
+        cursor: Some(DeliveryCursor(cursor)),
+        is_about_writes: false,
+    })
 }
 
 impl TopicReader {
@@ -49,7 +54,8 @@ impl TopicReader {
         if self.outdated_position_at.take().is_some() | std::mem::take(&mut self.is_unknown_publisher_gap_due)
         {
             let node = view.cluster.own_endpoint().name().clone();
-            deliveries.insert(0, Delivery::Gap(Gap { node, missed: None, cursor: None }));
+            deliveries
+                .insert(0, Delivery::Gap(Gap { node, missed: None, cursor: None, is_about_writes: false }));
         }
         deliveries
     }
@@ -80,7 +86,12 @@ impl TopicReader {
             }
             unrestored.on_return_reported(id);
             // A cursor would stay in the position, although the member may never publish on this topic.
-            gap = Some(Delivery::Gap(Gap { node: endpoint.name().clone(), missed: None, cursor: None }));
+            gap = Some(Delivery::Gap(Gap {
+                node: endpoint.name().clone(),
+                missed: None,
+                cursor: None,
+                is_about_writes: false,
+            }));
         }
         let is_own = id == view.cluster.local_id();
         let mut deliveries = self.read_replica(endpoint.name(), endpoint.replica(), view.now, is_own);
@@ -241,7 +252,10 @@ impl TopicReader {
         }
         if unread.is_empty() {
             self.revision += u64::from(self.finished.fold(view));
-            if has_joined && !self.unrestored.as_ref().is_some_and(Unrestored::is_waiting) {
+            if has_joined
+                && !self.unrestored.as_ref().is_some_and(Unrestored::is_waiting)
+                && !self.is_holding_back()
+            {
                 self.caught_up_at = now;
             }
         }

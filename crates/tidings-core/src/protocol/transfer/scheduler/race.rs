@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{Action, PlannedFetch, Transport};
-use crate::protocol::transfer::uploads::MAX_SMALL_UPLOAD_BYTES;
+use crate::protocol::transfer::uploads::{MAX_SMALL_UPLOAD_BYTES, REPORT_INTERVAL, first_report_delay};
 use crate::types::time::Moment;
 use crate::wire::size::MAX_FRAME_BYTES;
 use crate::wire::transfer_section::Progress;
@@ -39,11 +39,6 @@ const PIECE_SIZING_TIME: Duration = Duration::from_secs(6);
 const CHALLENGES_BEFORE_PIECE_SIZING: u32 = 2;
 /// The number of bytes that a stream can receive although its path drops all full-sized packets.
 const MAX_SILENT_BYTES: usize = 1_200;
-/// The time between two reports of a fetch's progress. The first report waits twice as long, and for
-/// [`SLOW_START_ROUND_TRIPS`].
-const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// The round trips during which the speed of a new stream says little about its link.
-const SLOW_START_ROUND_TRIPS: u32 = 8;
 
 /// A fetch and its progress.
 #[derive(Debug, Clone)]
@@ -292,10 +287,6 @@ impl Race {
         self.measured_since = now;
         self.was_last_trial_free = was_free;
     }
-}
-
-fn first_report_delay(round_trip_time: Duration) -> Duration {
-    2 * REPORT_INTERVAL + SLOW_START_ROUND_TRIPS * round_trip_time
 }
 
 fn doubled_wait(doublings: u32) -> Duration {

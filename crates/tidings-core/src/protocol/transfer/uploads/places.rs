@@ -140,7 +140,11 @@ impl Places {
     }
 
     pub(super) fn knows(&self, peer: NodeId) -> bool {
-        self.uploads.contains_key(&peer) || self.waiting.contains_key(&peer)
+        self.uploads.contains_key(&peer) || self.is_waiting(peer)
+    }
+
+    pub(super) fn is_waiting(&self, peer: NodeId) -> bool {
+        self.waiting.contains_key(&peer)
     }
 
     pub(super) fn serves(&self, peer: NodeId, fetch: FetchId) -> bool {

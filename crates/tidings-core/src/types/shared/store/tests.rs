@@ -46,7 +46,7 @@ proptest! {
         let forward: SharedStore = writes.iter().copied().map(to_entry).collect();
         let mut backward = SharedStore::default();
         for &write in writes.iter().rev() {
-            backward.merge(&to_entry(write), None);
+            backward.merge(&to_entry(write));
             backward.compact_oldest_tombstone();
         }
         let mut winners = BTreeMap::new();
@@ -71,7 +71,7 @@ proptest! {
         store.count_indexes_from(WallClock(5));
         for (step, write) in writes.into_iter().enumerate() {
             let before = store.clone();
-            store.merge(&to_entry(write), None);
+            store.merge(&to_entry(write));
             if step % 4 == 0 {
                 store.compact_oldest_tombstone();
             }
@@ -123,21 +123,33 @@ fn each_bucket_is_the_sum_of_its_children() {
 }
 
 #[test]
-fn store_at_its_limit_takes_only_entries_that_do_not_enlarge_it() {
-    let limit = Some(StoreUsage { keys: 1, bytes: 3, names: 2 });
+fn store_at_its_limit_has_room_only_for_entries_that_do_not_enlarge_it() {
+    let limit = StoreUsage { keys: 1, bytes: 3, names: 2 };
     let mut store = SharedStore::default();
-    for (name, value, outcome) in [
-        ("a", Some(&b"12"[..]), MergeOutcome::Changed),
-        ("b", Some(b""), MergeOutcome::NoRoom),
-        ("a", Some(b"123"), MergeOutcome::NoRoom),
-        ("a", None, MergeOutcome::Changed),
-        ("b", None, MergeOutcome::Changed),
-        ("c", Some(b""), MergeOutcome::NoRoom),
-        ("a", Some(b""), MergeOutcome::Changed),
+    for (name, value, has_room) in [
+        ("a", Some(&b"12"[..]), true),
+        ("b", Some(b""), false),
+        ("a", Some(b"123"), false),
+        ("a", None, true),
+        ("b", None, true),
+        ("c", Some(b""), false),
+        ("a", Some(b""), true),
     ] {
-        let stamp = store.stamp(name).unwrap_or(0) + 1;
-        assert_eq!(store.merge(&record(name, value, stamp, "ann"), limit), outcome, "{name} {value:?}");
+        let entry = record(name, value, store.stamp(name).unwrap_or(0) + 1, "ann");
+        let growth = StoreUsage::growth(store.entry(entry.hash()).as_ref(), &entry);
+        assert_eq!(store.usage().has_room_for(growth, limit), has_room, "{name} {value:?}");
+        store.extend(has_room.then_some(entry));
     }
+}
+
+#[test]
+fn watermark_is_neither_listed_nor_indexed() {
+    let writer = NodeName::new("ann").unwrap();
+    let watermark = |previous| SharedRecord::watermark(&writer, previous, WallClock(5)).into();
+    let store = SharedStore::from_iter([watermark(0), watermark(5)]);
+    assert_eq!((store.watermark(writer.id()), store.records("").count()), (6, 0));
+    assert_eq!([store.prefix_index(""), store.prefix_index("tidings/")], [UNWRITTEN_INDEX; 2]);
+    assert!(!store.has_compact_tombstones());
 }
 
 #[test]

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use http_body_util::Limited;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tidings::internal::check_deleted_prefix;
@@ -16,16 +18,19 @@ use tidings::shared::SharedRecord;
 use tidings_api::bodies::shared_keys::{
     MAX_IMPORT_BYTES, SharedEffectBody, SharedEffectCountsBody, SharedImportResultBody,
 };
-use tidings_api::shared_import::{self, ImportError};
+use tidings_api::shared_import::{self, ImportError, Parser};
 use tokio::task::spawn_blocking;
 
 use super::{Outcome, confirmation_wait};
 use crate::http::extractors::parse_query;
 use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
-use crate::http::request_body::{decode_body, read_large_body};
+use crate::http::request_body::check_declared_length;
 use crate::http::state::AppState;
 use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
+
+/// The size of a body up to which an import does not wait for larger ones, which take turns to bound the memory.
+const MAX_SMALL_IMPORT_BYTES: u64 = 1 << 20;
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct SharedImportParams {
@@ -51,7 +56,8 @@ pub(crate) async fn import_shared_keys(
     let SharedImportParams { wait, prune, dry_run } = parse_query(&uri)?;
     let wait = confirmation_wait(wait, &headers)?;
     let shared = state.writable_shared()?;
-    let turn = state.import_turn.lock().await;
+    let is_small = body.size_hint().upper().is_some_and(|len| len <= MAX_SMALL_IMPORT_BYTES);
+    let turn = if is_small { None } else { Some(state.import_turn.lock().await) };
     let mut keys = read_import(body).await?;
     let mut ignored = None;
     if let Some(prefix) = &prune {
@@ -77,16 +83,31 @@ pub(crate) async fn import_shared_keys(
 }
 
 async fn read_import(body: Body) -> Result<PackedKeys, Problem> {
-    let bytes = read_large_body(body, MAX_IMPORT_BYTES).await.ok_or_else(|| {
+    let too_large = || {
         let detail = format!("the import is incomplete or larger than {MAX_IMPORT_BYTES} bytes");
         Problem::new(
             ProblemKind::TooLarge,
             detail,
             "send the values in `value_base64`, or use `tidings shared import`",
         )
-    })?;
-    let parse = move || shared_import::parse(&decode_body(&bytes)?).map_err(to_problem);
-    spawn_blocking(parse).await.map_err(|_| tidings::Error::Stopped)?
+    };
+    let body = check_declared_length(body, MAX_IMPORT_BYTES).ok_or_else(too_large)?;
+    let mut chunks = Body::new(Limited::new(body, MAX_IMPORT_BYTES)).into_data_stream();
+    let mut parser = Parser::default();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next().await {
+        bytes.extend_from_slice(&chunk.map_err(|_| too_large())?);
+        if bytes.len() >= Parser::CHUNK_LEN {
+            if let Err(error) = parser.push(&bytes) {
+                // Many clients read no response until they have sent the whole body.
+                tokio::spawn(async move { while let Some(Ok(_)) = chunks.next().await {} });
+                return Err(to_problem(error));
+            }
+            bytes.clear();
+        }
+    }
+    let finish = move || parser.push(&bytes).and_then(|()| parser.finish()).map_err(to_problem);
+    spawn_blocking(finish).await.map_err(|_| tidings::Error::Stopped)?
 }
 
 fn to_problem(error: ImportError) -> Problem {

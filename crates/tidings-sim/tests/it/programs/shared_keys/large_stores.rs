@@ -12,16 +12,16 @@ use crate::{MINUTE, SECOND, config, durable_config};
 const VALUE_LEN: usize = 500;
 
 /// Sets `count` keys under `prefix` in one step, to values that do not compress.
-fn import(sim: &mut Simulation, node: NodeIndex, prefix: &str, count: usize) -> SharedWriteId {
+pub(super) fn import(sim: &mut Simulation, node: NodeIndex, prefix: &str, count: usize) -> SharedWriteId {
     let mut rng = tidings_core::Rng::new(count as u64);
     let mut value =
         || Vec::from_iter((0..VALUE_LEN / 4).flat_map(|_| rng.next_u64().to_be_bytes()).take(VALUE_LEN));
     let keys: Vec<_> = (0..count).map(|index| (format!("{prefix}{index}"), value())).collect();
-    sim.write_shared_batch(node, keys.iter().map(|(name, value)| (name.as_str(), Some(&value[..])))).unwrap()
+    sim.import_shared(node, keys.iter().map(|(name, value)| (name.as_str(), Some(&value[..])))).unwrap()
 }
 
 /// Returns the bytes that all nodes send, in datagrams and on streams, while `action` runs.
-fn traffic(sim: &mut Simulation, action: impl FnOnce(&mut Simulation)) -> usize {
+pub(super) fn traffic(sim: &mut Simulation, action: impl FnOnce(&mut Simulation)) -> usize {
     let total = |sim: &Simulation| sim.counts().bytes + sim.counts().stream_bytes;
     let before = total(sim);
     action(sim);
@@ -30,7 +30,12 @@ fn traffic(sim: &mut Simulation, action: impl FnOnce(&mut Simulation)) -> usize 
 
 /// Runs until `node` is ready, and asserts that it then has `count` keys.
 #[track_caller]
-fn assert_becomes_ready(sim: &mut Simulation, node: NodeIndex, count: usize, within: std::time::Duration) {
+pub(super) fn assert_becomes_ready(
+    sim: &mut Simulation,
+    node: NodeIndex,
+    count: usize,
+    within: std::time::Duration,
+) {
     sim.run_until(within, |sim| sim.core(node).check_shared_ready().is_ok()).expect("the node becomes ready");
     assert_eq!(status(sim, node).size.keys, count);
 }
@@ -153,7 +158,8 @@ fn deleted_names_free_their_space_and_never_return(sample: Sample) {
     assert_settles_on(&mut sim, "job-0/0", None);
     for node in nodes.iter().copied().chain([new]) {
         let store = sim.core(node).shared_store().unwrap();
-        assert_eq!((status(&sim, node).size.keys, status(&sim, node).names), (1, rounds * 10_000 + 1));
+        // The writer's watermark takes a name too.
+        assert_eq!((status(&sim, node).size.keys, status(&sim, node).names), (1, rounds * 10_000 + 2));
         assert!(key_count(&sim, node, "") <= 8_193 && store.record("job-0/0").is_none());
         assert!(store.stamp("job-0/0") > stamp && store.prefix_index("job-0/") > 1);
     }

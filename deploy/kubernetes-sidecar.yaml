@@ -90,7 +90,7 @@ spec:
               exec: {command: [tidings, service, drain, web, --timeout, 4s]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
-            limits: {memory: 512Mi}
+            limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -102,7 +102,7 @@ spec:
               exec: {command: [sleep, "10"]}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
-            limits: {memory: 512Mi}
+            limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -128,7 +128,8 @@ impl SharedKeys {
 
     /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works if the node waits only because a
     /// seed is silent, or because the only saved keys are damaged. It ends that wait, and the imported values replace
-    /// any that turn up later. Keys that the import does not change keep their writer and time.
+    /// any that turn up later. Keys that the import does not change keep their writer and time. They are not even written
+    /// again unless this node is catching up or a peer is unreachable, so they can lose to a write that has yet to arrive.
     pub async fn import(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
         self.apply(WriteRequest::Set { keys, is_import: true }).await
     }

@@ -488,3 +488,18 @@ async fn prefix_without_its_slash_deletes_nothing() -> Result<(), Error> {
     assert!(ann.get("ann", "envs/pr-42/a").await?.is_some());
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_reads_the_large_write_before_a_message_without_delay() -> Result<(), Error> {
+    let (ann, bob) = start_pair(&Network::new()).await?;
+    let mut reloads = bob.subscribe("reload").await?;
+    let reader = bob.shared()?.reader()?;
+    for turn in 0..10 {
+        ann.shared()?.set("document", vec![turn; SharedRecord::MAX_VALUE_LEN]).await?;
+        ann.publish("reload", "").await?;
+        let delivery = timeout(Duration::from_millis(100), reloads.next()).await;
+        assert!(matches!(delivery, Ok(Some(tidings::Delivery::Message(_)))), "{delivery:?}");
+        assert_eq!(reader.get("document")?.map(|record| record.value()[0]), Some(turn));
+    }
+    Ok(())
+}

@@ -30,8 +30,7 @@ pub struct Parser {
     /// The position in `pending` up to which brackets are counted. It is never within a string.
     scanned_len: usize,
     depth: usize,
-    /// Whether the export is a list, like Consul's, instead of an object with a list.
-    is_list: bool,
+    first_bracket: Option<u8>,
     collector: Collector,
 }
 
@@ -43,7 +42,7 @@ impl Default for Parser {
             pending: String::new(),
             scanned_len: 0,
             depth: 0,
-            is_list: false,
+            first_bracket: None,
             collector: Collector::default(),
         }
     }
@@ -97,7 +96,7 @@ impl Parser {
         let mut consumed_len = 0;
         while let Some(&byte) = text.as_bytes().get(self.scanned_len) {
             let at = self.scanned_len;
-            let key_depth = if self.is_list { 2 } else { 3 };
+            let key_depth = if self.is_list() { 2 } else { 3 };
             match byte {
                 b'"' => {
                     let len = string_len(&text[at + 1..]);
@@ -110,7 +109,7 @@ impl Parser {
                     self.scanned_len += len + 1;
                 }
                 b'{' | b'[' => {
-                    self.is_list |= self.depth == 0 && byte == b'[';
+                    self.first_bracket.get_or_insert(byte);
                     self.depth += 1;
                     if self.depth == key_depth {
                         self.outline.push_str(&text[consumed_len..at]);
@@ -131,13 +130,21 @@ impl Parser {
         Ok(consumed_len)
     }
 
+    /// Returns whether the export is a list, like Consul's, instead of an object with a list.
+    fn is_list(&self) -> bool {
+        self.first_bracket == Some(b'[')
+    }
+
     fn add_key(&mut self, object: &str) -> Result<(), ImportError> {
-        let key = if self.is_list {
+        let key = if self.is_list() {
             serde_json::from_str(object).map(|ConsulEntry(key)| key)
         } else {
             serde_json::from_str(object)
         };
-        let key = key.map_err(|error| self.outline_error_or(describe(&error, self.line_after(""))))?;
+        let key = key.map_err(|error| {
+            let description = describe(&error, self.line_after(""));
+            self.outline_error_or(format!("{description}, in key number {}", self.collector.count + 1))
+        })?;
         self.collector.add(key);
         self.outline.push('{');
         self.outline.extend(object.matches('\n'));
@@ -146,7 +153,7 @@ impl Parser {
     }
 
     fn parse_outline(&self) -> serde_json::Result<()> {
-        if self.is_list {
+        if self.is_list() {
             serde_json::from_str::<EmptyObjects>(&self.outline).map(drop)
         } else {
             serde_json::from_str::<SharedImportBody<EmptyObjects>>(&self.outline).map(drop)
@@ -214,7 +221,8 @@ mod tests {
         let key = "{\"key\": \"a\",\n\"value\": \"\"}";
         for (text, expected) in [
             (format!("[{key}\n{key}]"), "expected `,` or `]` at line 3"),
-            (format!("[{key},\n{{\n\"key\": 1}}]"), "expected a string at line 4"),
+            (format!("[{key},\n{{\n\"key\": 1}}]"), "expected a string at line 4, in key number 2"),
+            ("{\"keys\": []}\n[]".to_owned(), "trailing characters at line 2"),
             (format!("[{key},\n\"secret\"]"), "found a string, expected a map at line 3"),
             (format!("[{key}]\n[]"), "trailing characters at line 3"),
             (format!("[{key},\n\0"), "line 3 is not text"),

@@ -53,6 +53,7 @@ use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Key, Value};
 use crate::types::node_name::{NodeId, NodeName};
+use crate::types::shared::batch::SharedBatch;
 use crate::types::shared::entry::SharedEntry;
 use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{MAX_NAMED_TOMBSTONES, SharedStore};
@@ -83,7 +84,7 @@ pub(crate) struct Participant {
     offers: Offers,
     /// The records that this node has written during the current call, in groups that have to arrive together.
     unoffered: Vec<Vec<SharedRecord>>,
-    /// Whether it has also made a write that is too large for an offer.
+    /// Whether it has also made a write that is too large for an offer, counting an import's unchanged keys.
     has_large_write: bool,
     watermark: Watermark,
     order: WriteOrder,
@@ -129,7 +130,7 @@ impl Participant {
         let founder_wait = (FOUNDER_WAIT_INTERVALS * config.interval).min(MAX_FOUNDER_WAIT);
         Self {
             readiness: Readiness::new(!store.is_empty(), has_lost_map, now.moment + founder_wait),
-            watermark: Watermark::new(store.watermark(id), now.moment),
+            watermark: Watermark::new(id, now.moment),
             store,
             merges: Merges::new(now.wall),
             next_slice_at: None,
@@ -203,7 +204,7 @@ impl Participant {
 
     /// Returns the stamp that this node's messages carry.
     pub(crate) fn own_watermark(&self) -> u64 {
-        self.watermark.stamp
+        self.watermark.latest(&self.store)
     }
 
     /// Returns the watermark up to which the store has the writes of the peer `id`, or `None` if it may lack any.
@@ -302,7 +303,7 @@ impl Participant {
             _ if is_too_large || has_refused_entry => {}
             Origin::Pull(pull) => self.on_pull_merged(pull, has_changed_store),
             Origin::Push { writer, writes } => self.owe_receipt(writer, writes),
-            Origin::Other | Origin::Watermark => {}
+            Origin::Other | Origin::Watermark { .. } => {}
         }
     }
 
@@ -327,17 +328,21 @@ impl Participant {
     }
 
     /// Spreads the writes that have just taken effect by anti-entropy, because gossip does not carry them.
-    fn on_unoffered_write(&mut self, own_name: &NodeName, now: Time) {
+    fn on_unoffered_write(&mut self, own_name: &NodeName, is_large: bool, now: Time) {
         self.anti_entropy.has_change_to_announce = true;
         let watermark = self.watermark.raise(own_name, &self.store, now.wall);
-        self.merges.push(vec![watermark.into()], Origin::Watermark);
+        // Small writes exceed the offers' pace only under load, when another save would slow the next one down.
+        self.merges.push(vec![watermark.into()], Origin::Watermark { needs_save: is_large });
         self.merge_small(now);
     }
 
     fn on_writes_applied(&mut self, writes: Vec<Write>) {
         let batches = || writes.iter().map(|write| &write.batch);
         let len: usize = batches().map(|batch| batch.encoded_len).sum();
-        if len > MAX_OFFER_BYTES || batches().any(|batch| batch.max_value_len > MAX_OFFERED_VALUE_LEN) {
+        // An offer could overtake the keys that an import has left alone.
+        let needs_pull =
+            |batch: &SharedBatch| batch.max_value_len > MAX_OFFERED_VALUE_LEN || batch.keeps_records();
+        if len > MAX_OFFER_BYTES || batches().any(needs_pull) {
             self.has_large_write = true;
         } else if len > 0 {
             self.unoffered.push(batches().flat_map(|batch| batch.records().cloned()).collect());

@@ -154,3 +154,12 @@ regression_tests! {
     paused_node_hears_nothing_from_its_disk: "paused-node-hears-nothing-from-its-disk";
     checker_waits_for_shared_keys_after_an_overload: "checker-waits-for-shared-keys-after-an-overload";
 }
+
+/// The first seed ended while an owner's collection was in flight. In the second, a node learned of the first holder in
+/// the message that confirmed its departure.
+#[test]
+fn seeds_with_shared_keys_keep_the_promises() {
+    for seed in [10_100_117, 10_101_723] {
+        assert_eq!(tidings_sim::internal::generate_scenario(seed).run_unmeasured().violation, None, "{seed}");
+    }
+}

@@ -214,15 +214,17 @@ impl Simulation {
         let max_wait_intervals = 2 * MAX_INTERVALS_TO_REFUTE_SUSPICION
             + max_convergence_rounds(running.len()) * (slowdown_factor - 1);
         let mut serving_since = BTreeMap::new();
-        for _ in 0..max_wait_intervals {
+        // An update in the last of those intervals gets as many again.
+        for waited_intervals in 0..2 * max_wait_intervals {
             let last_update_at = self.checker.as_ref().map_or(self.now, |checker| checker.last_own_update_at);
             let is_update_recent = self.now.since(last_update_at) < max_wait_intervals * interval;
-            let mut has_recent_activity = false;
+            let mut has_recent_activity = is_update_recent && self.find_convergence_violation().is_some();
             for node_index in self.running_nodes() {
                 let stats = self
                     .core(node_index)
                     .bookkeeping_stats(self.nodes[node_index.0].local_monotonic_time(self.now));
                 has_recent_activity |= stats.accused + stats.acquitted > 0
+                    && waited_intervals < max_wait_intervals
                     || is_update_recent && stats.recent > stats.certificates;
                 if stats.serving > 0 {
                     let since = *serving_since.entry(node_index).or_insert(self.now);

@@ -21,6 +21,9 @@ const MAX_SMALL_WRITE_BYTES: usize = 64 << 10;
 /// How long a message waits for writes, less the drift of a clock.
 const MIN_WAIT: Duration = Duration::from_millis(9_500);
 
+/// The number of unread messages that can take half of the smallest space for topics, which ends that wait.
+const MIN_CROWDING_MESSAGES: usize = 32;
+
 #[derive(Debug, Default)]
 pub(super) struct WriteOracle {
     writes: Vec<Write>,
@@ -138,6 +141,7 @@ impl Checker {
             let mut unread = messages
                 .range((topic.clone(), publisher, last_read_seq + 1)..=(topic.clone(), publisher, u64::MAX));
             if !reader.has_had_gap
+                && unread.clone().count() < MIN_CROWDING_MESSAGES
                 && !unread.any(|(_, (published_at, _))| now.since(*published_at) >= MIN_WAIT)
             {
                 problem = Some("got a gap for writes without waiting for them".to_owned());

@@ -69,7 +69,7 @@ impl AntiEntropy {
         let source = pull.fetch.source;
         let needs_claim = pull.content_len > MAX_UNCLAIMED_LEN && !link.is_local(source);
         if (!needs_claim || self.claims.claim(link, contacts))
-            && !self.sources.ends_turn(source, link.now.since(pull.started_at))
+            && !pull.gaining_since.is_some_and(|since| self.sources.ends_turn(source, link.now.since(since)))
         {
             return pull.request_page(link, store);
         }
@@ -90,9 +90,7 @@ impl AntiEntropy {
         if let Some(pull) = self.take_pull(link) {
             pull.complete(link, outcome, &mut self.draft, merges);
         }
-        if self.draft.is_empty() {
-            self.sources.reset_turn();
-        }
+        self.sources.reset_turn();
     }
 
     pub(super) fn interrupt_pull(&mut self, link: &mut StoreLink<'_>) {
@@ -147,10 +145,7 @@ impl AntiEntropy {
 
     /// Sends the digests of a ready holder that are due.
     pub(super) fn send_digests(&mut self, link: &mut StoreLink<'_>, contacts: &[Peer], digest: u64) {
-        if self.is_catching_up() {
-            return;
-        }
-        if self.has_change_to_announce && self.announcement_paused_until.is_none() {
+        if self.has_change_to_announce && self.announcement_paused_until.is_none() && !self.is_catching_up() {
             self.has_change_to_announce = false;
             self.announcement_paused_until = Some(link.now + link.config.interval / PAUSES_PER_INTERVAL);
             for peer in announcement_targets(link, contacts) {

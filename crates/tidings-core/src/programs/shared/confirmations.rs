@@ -95,7 +95,8 @@ impl Confirmations {
     pub(super) fn on_applied(&mut self, Write { number, batch }: Write) {
         let range = WriteRange { after: std::mem::replace(&mut self.applied, number), last: number };
         self.recent_bytes += batch.encoded_len;
-        if batch.relies_on_store()
+        if batch.is_empty()
+            || batch.keeps_records()
             || batch.encoded_len > MAX_PUSH_BYTES
             || self.recent_bytes > MAX_RECENT_BYTES
         {

@@ -88,9 +88,13 @@ impl Gossiper {
     ///
     /// # Errors
     /// Fails with [`SharedError::Disabled`], [`SharedError::NotJoined`], [`SharedError::Founding`],
-    /// [`SharedError::Overgrown`], [`SharedError::SilentSeeds`] or [`SharedError::NotReady`].
+    /// [`SharedError::Overgrown`], [`SharedError::SilentSeeds`], [`SharedError::NotReady`] or [`SharedError::Leaving`].
     pub fn check_shared_ready(&self) -> Result<(), SharedError> {
         let participant = self.shared_state().ok_or(SharedError::Disabled)?;
+        // A node that has left reviews nothing, so it would miss that the last message has named a holder.
+        if self.has_left() && !participant.readiness.is_holder() {
+            return Err(SharedError::Leaving);
+        }
         if participant.readiness.is_ready() {
             return Ok(());
         }

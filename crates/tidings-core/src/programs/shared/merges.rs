@@ -53,8 +53,10 @@ pub(super) enum Origin {
     Own(Vec<Write>),
     /// Offers, or the store that another node has saved.
     Other,
-    /// This node's watermark, which can wait for the next save.
-    Watermark,
+    /// This node's watermark. Unless it `needs_save`, it waits for the next one.
+    Watermark {
+        needs_save: bool,
+    },
     Push {
         writer: NodeId,
         writes: WriteRange,
@@ -75,7 +77,7 @@ pub(super) struct CompletedPull {
 
 impl Merge {
     fn is_own(&self) -> bool {
-        matches!(self.origin, Origin::Own(_) | Origin::Watermark)
+        matches!(self.origin, Origin::Own(_) | Origin::Watermark { .. })
     }
 
     /// Returns whether `store` stays within [`MERGE_LIMIT`] with all entries, or at least does not grow.
@@ -197,8 +199,10 @@ impl Merges {
             merge.has_changed_store = true;
             match merge.origin {
                 Origin::Own(_) => {}
-                Origin::Watermark => saves.include(entry),
-                Origin::Other | Origin::Push { .. } | Origin::Pull(_) => saves.queue(entry),
+                Origin::Watermark { needs_save: false } => saves.include(entry),
+                Origin::Watermark { .. } | Origin::Other | Origin::Push { .. } | Origin::Pull(_) => {
+                    saves.queue(entry)
+                }
             }
             if merge.len <= SLICE_LEN && !entry.record().is_some_and(SharedRecord::is_watermark) {
                 self.list_update(entry, outcome == MergeOutcome::Changed);

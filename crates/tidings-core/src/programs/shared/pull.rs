@@ -7,7 +7,7 @@ use crate::protocol::transfer::store_link::StoreLink;
 use crate::types::node_name::NodeId;
 use crate::types::shared::store::{SharedStore, StoreUsage};
 use crate::types::shared::tree::{Bucket, FANOUT};
-use crate::types::time::{Moment, WallClock};
+use crate::types::time::{Moment, Time};
 use crate::wire::store_message::{Page, WriteRange};
 
 #[derive(Debug)]
@@ -26,7 +26,9 @@ pub(super) struct Pull {
     has_gap: bool,
     /// The size of the pages so far.
     pub content_len: usize,
-    pub started_at: Moment,
+    started_at: Moment,
+    /// When a page first brought a new entry. The pull's turn counts from then, so that each one makes progress.
+    pub gaining_since: Option<Moment>,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl Pull {
             has_gap: false,
             content_len: 0,
             started_at: link.now,
+            gaining_since: None,
         };
         pull.request_page(link, store);
         pull
@@ -69,7 +72,7 @@ impl Pull {
         page: Page,
         store: &SharedStore,
         draft: &Draft,
-        now: WallClock,
+        now: Time,
     ) -> PullProgress {
         if !self.accepts(&page) {
             return PullProgress::Broken;
@@ -89,8 +92,9 @@ impl Pull {
             }
         }
         for entry in page.entries {
-            if entry.is_plausible(now) {
+            if entry.is_plausible(now.wall) {
                 let is_new = !store.covers(&entry);
+                self.gaining_since = self.gaining_since.or(is_new.then_some(now.moment));
                 self.add(Part::of_entry(entry, is_new));
             } else {
                 self.has_gap = true;

@@ -11,7 +11,7 @@ use super::pull::PullProgress;
 use super::sources::Source;
 use crate::protocol::transfer::store_link::StoreLink;
 use crate::types::node_name::NodeId;
-use crate::types::time::{Moment, WallClock};
+use crate::types::time::{Moment, Time, WallClock};
 use crate::wire::store_message::{Page, StoreBody, StorePiece, WriteRange};
 use crate::wire::transfer_section::FetchId;
 use crate::wire::transport::{StreamEnd, StreamId};
@@ -183,7 +183,8 @@ impl Participant {
 
     fn on_page(&mut self, link: &mut StoreLink<'_>, page: Page, now: WallClock) {
         let Some(pull) = &mut self.anti_entropy.pull else { return };
-        match pull.on_page(page, &self.store, &self.anti_entropy.draft, now) {
+        match pull.on_page(page, &self.store, &self.anti_entropy.draft, Time { moment: link.now, wall: now })
+        {
             PullProgress::Running => {
                 self.anti_entropy.continue_pull(link, &self.contacts, &self.store, self.readiness.is_ready());
             }

@@ -36,7 +36,7 @@ pub(super) struct Sources {
     /// Other peers with a different store, latest first.
     differing: VecDeque<Source>,
     was_last_urgent: bool,
-    /// The number of pulls that have given way since the node last caught up. Each doubles the turn, so switching ends.
+    /// The number of pulls that have given way since one was complete. Each doubles the turn, so switching ends.
     switch_count: u32,
     refusals: BTreeMap<NodeId, Refusal>,
 }
@@ -117,6 +117,17 @@ impl Sources {
     /// Records that the snapshot of `source` has not fitted into this node's store.
     pub(super) fn on_refused(&mut self, source: NodeId, source_digest: u64, own_digest: u64, now: Moment) {
         self.refusals.insert(source, Refusal { source_digest, own_digest, retry_at: now + REFUSAL_PAUSE });
+    }
+
+    /// Queues the refused sources that may fit by now, because this node's store has changed.
+    pub(super) fn retry_refused(&mut self, own_digest: u64, now: Moment) {
+        let due = self
+            .refusals
+            .iter()
+            .filter(|(_, refusal)| refusal.retry_at <= now && refusal.own_digest != own_digest);
+        for id in Vec::from_iter(due.map(|(&id, _)| id).take(MAX_DIFFERING_SOURCES)) {
+            self.push(Source { id, digest: None });
+        }
     }
 
     /// Forgets the refusals of the sources that no longer `count`.

@@ -56,7 +56,8 @@ impl ProgramKernel<'_, SharedState> {
 
     fn offer_own_writes(&mut self) {
         let ProgramContext { state: Some(participant), .. } = self.context() else { return };
-        let mut has_unoffered_write = std::mem::take(&mut participant.has_large_write);
+        let has_large_write = std::mem::take(&mut participant.has_large_write);
+        let mut has_unoffered_write = has_large_write;
         for records in std::mem::take(&mut participant.unoffered) {
             let now = self.now.moment;
             let is_due =
@@ -67,7 +68,7 @@ impl ProgramKernel<'_, SharedState> {
         if has_unoffered_write
             && let ProgramContext { cluster, state: Some(participant), .. } = self.context()
         {
-            participant.on_unoffered_write(cluster.own_endpoint().name(), now);
+            participant.on_unoffered_write(cluster.own_endpoint().name(), has_large_write, now);
         }
     }
 
@@ -139,6 +140,7 @@ impl Participant {
         if is_new_round {
             self.server.expire(link);
             self.retain_refusals(|id| link.cluster.member_state(id) == Some(MemberState::Live));
+            self.anti_entropy.sources.retry_refused(self.store.digest(), now);
             self.order.drop_reached_markers(&self.store);
             if self.order.is_behind(link.cluster, &self.store) {
                 self.anti_entropy.hasten_digest();

@@ -4,8 +4,8 @@ use super::announcement::role_entry;
 use crate::state::owner::WriteBatch;
 use crate::types::config::Config;
 use crate::types::key_value::Key;
-use crate::types::node_name::NodeName;
-use crate::types::shared::record::SharedRecord;
+use crate::types::node_name::{NodeId, NodeName};
+use crate::types::shared::record::{NameHash, SharedRecord};
 use crate::types::shared::store::SharedStore;
 use crate::types::time::{Moment, WallClock};
 
@@ -14,20 +14,26 @@ const MARKERS_PER_INTERVAL: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Watermark {
-    /// The latest stamp, which may still be waiting for its merge. It is 0 if there is none.
-    pub stamp: u64,
+    hash: NameHash,
+    /// The latest stamp of this run, which may still be waiting for its merge. It is 0 if there is none.
+    stamp: u64,
     published_stamp: u64,
     next_marker_at: Moment,
 }
 
 impl Watermark {
-    pub(super) fn new(saved_stamp: u64, now: Moment) -> Self {
-        Self { stamp: saved_stamp, published_stamp: saved_stamp, next_marker_at: now }
+    pub(super) fn new(own_id: NodeId, now: Moment) -> Self {
+        Self { hash: NameHash::of_watermark(own_id), stamp: 0, published_stamp: 0, next_marker_at: now }
+    }
+
+    /// Returns the latest stamp of any run, or 0. The store may have that of an earlier run from a peer.
+    pub(super) fn latest(&self, store: &SharedStore) -> u64 {
+        store.entry(self.hash).map_or(0, |entry| entry.stamp()).max(self.stamp)
     }
 
     /// Returns the record to merge after the writes in `store`.
     pub(super) fn raise(&mut self, writer: &NodeName, store: &SharedStore, now: WallClock) -> SharedRecord {
-        let record = SharedRecord::watermark(writer, self.stamp.max(store.watermark(writer.id())), now);
+        let record = SharedRecord::watermark(writer, self.latest(store), now);
         self.stamp = record.stamp();
         record
     }

@@ -97,9 +97,9 @@ impl Gossiper {
     /// Returns the messages and gaps from `publisher` that `reader` has not had yet, and advances the reader.
     /// A message waits up to ten seconds for its publisher's earlier writes of shared keys.
     pub fn read_topic(&self, now: Time, reader: &mut TopicReader, publisher: NodeId) -> Vec<Delivery> {
-        let read =
-            |reader: &mut TopicReader| self.topics().read(&self.publisher_view(now), reader, publisher);
-        reader.read_after_writes(publisher, self.written_through(publisher), now.moment, read)
+        let view = self.publisher_view(now);
+        let read = |reader: &mut TopicReader| self.topics().read(&view, reader, publisher);
+        reader.read_after_writes(publisher, self.written_through(publisher), &view, read)
     }
 
     /// Shortens the position of `reader` by the publishers that are gone, and returns further publishers to

@@ -63,13 +63,13 @@ impl SharedBatch {
         self.effects.is_empty()
     }
 
-    /// Returns whether the request relies on records that earlier ones have written, which may be unconfirmed.
-    pub(crate) fn relies_on_store(&self) -> bool {
-        self.is_empty() || self.entries.len() < self.len()
+    /// Returns whether this is an import that leaves keys alone, and so relies on the writes that made them.
+    pub(crate) fn keeps_records(&self) -> bool {
+        self.entries.len() < self.len()
     }
 
     pub(crate) fn only_deletes(&self) -> bool {
-        !self.is_empty() && self.effects().all(|(record, _)| record.is_deleted())
+        !self.entries.is_empty() && self.records().all(SharedRecord::is_deleted)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&SharedRecord> {

@@ -24,6 +24,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take to send each [`BODY_STEP_BYTES`] of a request body, and the rest of it.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const BODY_STEP_BYTES: usize = 64 << 10;
+/// How much of a body counts against the memory budget. Only imports are longer, and are parsed as they arrive.
+const MAX_CHARGED_BYTES: usize = 1 << 20;
 /// The timeout that replaces the write and body timeouts while the server is short of memory or connections.
 const OVERLOADED_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -148,7 +150,7 @@ pub(super) struct ReadTimeoutBody {
     body: Body,
     deadline: StallDeadline,
     received_bytes_charge: MemoryCharge,
-    bytes_since_renewal: usize,
+    received_len: usize,
     timed_out: Arc<AtomicBool>,
 }
 
@@ -161,7 +163,7 @@ impl ReadTimeoutBody {
             body,
             deadline: StallDeadline::new(BODY_TIMEOUT, limits),
             received_bytes_charge: received_charge,
-            bytes_since_renewal: 0,
+            received_len: 0,
             timed_out,
         }
     }
@@ -182,10 +184,10 @@ impl HttpBody for ReadTimeoutBody {
         };
         if let Some(Ok(frame)) = &frame {
             let len = frame.data_ref().map_or(0, Bytes::len);
-            self.received_bytes_charge.grow(len);
-            self.bytes_since_renewal += len;
-            if self.bytes_since_renewal >= BODY_STEP_BYTES {
-                self.bytes_since_renewal = 0;
+            let previous_len = self.received_len;
+            self.received_len = previous_len.saturating_add(len);
+            self.received_bytes_charge.grow(len.min(MAX_CHARGED_BYTES.saturating_sub(previous_len)));
+            if self.received_len / BODY_STEP_BYTES > previous_len / BODY_STEP_BYTES {
                 self.deadline.timer = None;
             }
         }
@@ -246,13 +248,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_request_body_may_take_minutes() {
-        let slow_stream = stream::unfold(20, |count| async move {
+        let slow_stream = stream::unfold(40, |count| async move {
             sleep(BODY_TIMEOUT / 3).await;
             (count > 0).then(|| (Ok::<_, io::Error>(vec![0; BODY_STEP_BYTES / 2]), count - 1))
         });
         let limits = ClientResourceLimits { memory_budget: MemoryBudget::new(1 << 20), ..test_limits() };
         let body = ReadTimeoutBody::new(Body::from_stream(slow_stream), limits, Arc::default());
-        assert_eq!(to_bytes(Body::new(body), 1 << 20).await.unwrap().len(), 10 * BODY_STEP_BYTES);
+        assert_eq!(to_bytes(Body::new(body), 2 << 20).await.unwrap().len(), 20 * BODY_STEP_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

@@ -60,7 +60,8 @@ fn import_that_cannot_fit_writes_nothing() {
 /// Sends `text` as the beginning of a much longer import.
 fn begin_upload(agent: &Agent, text: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&agent.api_endpoint).unwrap();
-    let head = format!("POST /v1/shared HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", 120 << 20);
+    let head =
+        format!("POST /v1/shared HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", 120 << 20);
     stream.write_all([&head, text].concat().as_bytes()).unwrap();
     stream
 }
@@ -77,7 +78,10 @@ fn import_is_refused_at_its_first_excess_key() {
 fn small_import_passes_a_slow_upload() {
     let agent = Agent::start("ann", &[]);
     // This exceeds the sockets' buffers, so the agent has begun to read it.
-    let mut upload = begin_upload(&agent, export(100, 0).replace("old", &"x".repeat(200_000)).trim_end_matches(['}', ']']));
+    let mut upload = begin_upload(
+        &agent,
+        export(100, 0).replace("old", &"x".repeat(200_000)).trim_end_matches(['}', ']']),
+    );
     assert_eq!(import(&agent, &export(1, 0), &[]).exit_code, Some(0));
     upload.set_nonblocking(true).unwrap();
     assert!(upload.read(&mut [0]).is_err(), "the upload has ended");
@@ -88,10 +92,14 @@ fn small_import_passes_a_slow_upload() {
 fn store_that_has_filled_its_disk_can_be_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().to_str().unwrap();
-    let script = format!(r#"exec unshare -m sh -c 'mount -t tmpfs -o size=12m tmpfs {data_dir} && exec "$0" "$@"' "$0" "$@""#);
+    let script = format!(
+        r#"exec unshare -m sh -c 'mount -t tmpfs -o size=12m tmpfs {data_dir} && exec "$0" "$@"' "$0" "$@""#
+    );
     let agent = Agent::start_via_shell(&script, "ann", &["--data-dir", data_dir]);
     agent.run_cli_ok(&["shared", "set", "color", "red"]);
-    let is_refused = |index: &u32| agent.request("PUT", &format!("/v1/shared/app/{index}"), &vec![7; 400_000]).status != 200;
+    let is_refused = |index: &u32| {
+        agent.request("PUT", &format!("/v1/shared/app/{index}"), &vec![7; 400_000]).status != 200
+    };
     let count = (0..100).find(is_refused).unwrap();
     let output = agent.run_cli_ok(&["shared", "delete", "--prefix", "app/"]);
     assert_eq!(output, format!("deleted {count} keys under app/\n"));

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use super::{Delivery, Gap, TopicReader};
+use crate::programs::topic::departures::PublisherView;
 use crate::types::node_name::{NodeId, NodeName};
+use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::Moment;
+use crate::types::version::Version;
 
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
@@ -19,7 +22,11 @@ pub(super) struct WriteWait {
 #[derive(Debug, Clone, Copy)]
 enum Stage {
     /// The cursor is before the first message with the watermark.
-    Holding { until: Moment },
+    Holding {
+        until: Moment,
+        /// The version that the publisher's replica had at the start of the wait.
+        version: Version,
+    },
     /// Messages up to the watermark have passed while the store was at `written_through`. What the subscriber has
     /// read from the store since then may be out of date, so it gets a gap whenever the store gains on them.
     Overtaken { written_through: Option<u64> },
@@ -28,9 +35,26 @@ enum Stage {
 impl WriteWait {
     fn has_ended(&self, written_through: Option<u64>, now: Moment) -> bool {
         match self.stage {
-            Stage::Holding { until } => until <= now || written_through >= Some(self.watermark),
+            Stage::Holding { until, .. } => until <= now || written_through >= Some(self.watermark),
             Stage::Overtaken { written_through: earlier } => written_through > earlier,
         }
+    }
+
+    /// Returns whether later messages have taken half of the publisher's space, so that it may soon drop the held ones.
+    fn is_crowded(&self, view: &PublisherView<'_>) -> bool {
+        let (Stage::Holding { version, .. }, Some(endpoint)) =
+            (self.stage, view.cluster.endpoint(self.publisher.id()))
+        else {
+            return false;
+        };
+        let mut size = StateSize { keys: 0, bytes: 0 };
+        for (key, entry) in
+            endpoint.replica().unordered_entries_after(version).filter(|(key, _)| key.is_publication())
+        {
+            size.keys += 1;
+            size.bytes += key_value_bytes(key, entry.value.as_ref());
+        }
+        !size.times(2).is_within(view.config.topic_limits())
     }
 
     fn is_holding(&self) -> bool {
@@ -49,11 +73,13 @@ impl TopicReader {
         &mut self,
         publisher: NodeId,
         written_through: Option<u64>,
-        now: Moment,
+        view: &PublisherView<'_>,
         read: impl FnOnce(&mut Self) -> Vec<Delivery>,
     ) -> Vec<Delivery> {
+        let now = view.now.moment;
         let wait = self.write_waits.get(&publisher);
-        let has_ended = wait.is_some_and(|wait| wait.has_ended(written_through, now));
+        let has_ended =
+            wait.is_some_and(|wait| wait.has_ended(written_through, now) || wait.is_crowded(view));
         if !has_ended && wait.is_some_and(WriteWait::is_holding) {
             return Vec::new();
         }
@@ -75,7 +101,10 @@ impl TopicReader {
             wait => {
                 if let Some((index, message)) = early_messages.next() {
                     self.rewind_to(message);
-                    let stage = Stage::Holding { until: now + MAX_WAIT };
+                    let stage = Stage::Holding {
+                        until: now + MAX_WAIT,
+                        version: view.cluster.digest_entry(publisher).max,
+                    };
                     let wait =
                         WriteWait { publisher: message.node.clone(), watermark: message.watermark, stage };
                     self.write_waits.insert(publisher, wait);

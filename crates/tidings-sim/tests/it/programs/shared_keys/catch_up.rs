@@ -160,7 +160,7 @@ fn repeated_import_sends_only_what_has_changed() {
     import(&mut sim, nodes[2], "app/", 10_000);
     sim.run(10 * SECOND);
     let at_rest = traffic(&mut sim, |sim| sim.run(8 * SECOND));
-    for (changed_key, max_bytes) in [("color", 2_000), ("app/7", 10_000)] {
+    for (changed_key, max_bytes) in [("color", 10_000), ("app/7", 10_000)] {
         set(&mut sim, nodes[0], changed_key, "green");
         sim.run(8 * SECOND);
         let bytes = traffic(&mut sim, |sim| {
@@ -194,4 +194,17 @@ fn import_during_a_partition_beats_the_other_side() {
     sim.network.heal();
     sim.run(MINUTE);
     assert_eq!((get(&sim, nodes[1], "color"), key_count(&sim, nodes[1], "")), (Ok(Some("red")), 1));
+}
+
+#[test]
+fn changed_key_of_an_import_does_not_overtake_its_unchanged_ones() {
+    let (mut sim, nodes) = start_with_key(2, &config());
+    sim.network.limit_bandwidth(Links::All, SLOW);
+    import(&mut sim, nodes[0], "app/", 2_000);
+    sim.run(SECOND);
+    let store = sim.core(nodes[0]).shared_store().unwrap().clone();
+    let keys = store.records("app/").map(|record| (record.name(), Some(record.value())));
+    sim.import_shared(nodes[0], keys.chain([("app/route", Some(&b"/admin"[..]))])).unwrap();
+    sim.run_until(MINUTE, |sim| get(sim, nodes[1], "app/route") == Ok(Some("/admin"))).unwrap();
+    assert_eq!(key_count(&sim, nodes[1], "app/"), 2_001);
 }

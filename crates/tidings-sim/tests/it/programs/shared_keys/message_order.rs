@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidings_core::internal::{PlantedFault, plant};
 use tidings_core::{Delivery, SharedRecord};
 use tidings_sim::internal::Promise;
-use tidings_sim::{Links, NodeIndex, Simulation};
+use tidings_sim::{DiskAfterCrash, Links, NodeIndex, Simulation};
 
 use super::large_stores::import;
-use super::set;
-use crate::{MINUTE, SECOND, config, start_cluster};
+use super::{key_count, set, start_with_key};
+use crate::{MINUTE, SECOND, config, durable_config, start_cluster};
 
 /// Starts a checked cluster that has a store, and in which all nodes but the first subscribe.
 fn start(count: usize) -> (Simulation, Vec<NodeIndex>) {
@@ -100,4 +100,47 @@ fn slow_write_causes_a_gap_before_the_messages_and_another_on_its_arrival() {
     }
     sim.run(MINUTE);
     assert_eq!(sim.first_violation(), None);
+}
+
+#[test]
+fn message_waits_for_the_keys_that_an_import_has_left_alone() {
+    let (mut sim, nodes) = start(3);
+    sim.network.limit_bandwidth(Links::ToAny([nodes[2]].into()), NonZeroU32::new(200_000).unwrap());
+    import(&mut sim, nodes[1], "app/", 2_000);
+    sim.run(2 * SECOND);
+    import(&mut sim, nodes[0], "app/", 2_000);
+    sim.publish(nodes[0], "reload", "");
+    sim.run_until(MINUTE, |sim| deliveries(sim, nodes[2]) == "m").unwrap();
+    assert_eq!(key_count(&sim, nodes[2], "app/"), 2_000);
+}
+
+#[test]
+fn busy_publisher_ends_the_wait_before_it_drops_messages() {
+    let (mut sim, nodes) = start(2);
+    sim.network.limit_bandwidth(Links::All, NonZeroU32::new(1_500_000).unwrap());
+    let names = Vec::from_iter((0..400).map(|index| format!("app/{index}")));
+    let mut rng = tidings_core::Rng::new(1);
+    let value = Vec::from_iter((0..12_000).flat_map(|_| rng.next_u64().to_be_bytes()));
+    sim.write_shared_batch(nodes[0], names.iter().map(|name| (name.as_str(), Some(&value[..])))).unwrap();
+    for _ in 0..400 {
+        sim.publish(nodes[0], "reload", &"x".repeat(10_000));
+        sim.run(SECOND / 50);
+    }
+    sim.run(MINUTE);
+    assert_eq!(deliveries(&sim, nodes[1]), format!("g{}g", "m".repeat(400)));
+}
+
+#[test]
+fn message_waits_for_a_write_from_before_a_restart() {
+    let (mut sim, nodes) = start_with_key(2, &durable_config());
+    sim.network.limit_bandwidth(Links::All, NonZeroU32::new(30_000).unwrap());
+    import(&mut sim, nodes[0], "app/", 3_000);
+    sim.run(SECOND);
+    sim.crash(nodes[0]);
+    sim.restart(nodes[0], DiskAfterCrash::Kept);
+    sim.run(5 * SECOND);
+    sim.subscribe(nodes[1], "reload", Duration::ZERO);
+    sim.publish(nodes[0], "reload", "");
+    sim.run(2 * MINUTE);
+    assert_eq!(deliveries(&sim, nodes[1]), "gmg");
 }

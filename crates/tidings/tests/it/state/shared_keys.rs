@@ -498,7 +498,7 @@ async fn subscriber_reads_the_large_write_before_a_message_without_delay() -> Re
         ann.shared()?.set("document", vec![turn; SharedRecord::MAX_VALUE_LEN]).await?;
         ann.publish("reload", "").await?;
         let delivery = timeout(Duration::from_millis(100), reloads.next()).await;
-        assert!(matches!(delivery, Ok(Some(tidings::Delivery::Message(_)))), "{delivery:?}");
+        assert!(matches!(delivery, Ok(Some(tidings::topics::Delivery::Message(_)))), "{delivery:?}");
         assert_eq!(reader.get("document")?.map(|record| record.value()[0]), Some(turn));
     }
     Ok(())

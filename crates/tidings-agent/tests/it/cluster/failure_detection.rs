@@ -42,6 +42,8 @@ fn state_command_shows_phi_components_and_failure_witnesses() {
         assert!(accuser["failed"].as_u64() > Some(0), "{accused_state}");
     }
     witness.poll_json_until("/v1/members/b", |member| member["state"] == "unreachable");
+    // The witness's own phi can still be below the threshold at that moment.
+    witness.poll_json_until("/v1/kv?owner=b", |nodes| suspicion_of(nodes)["phi"].as_f64() >= Some(8.0));
     let suspicion = suspicion_of(&witness.run_cli_json(&["state", "b"]));
     let number = |field: &str| suspicion[field].as_f64().expect("a number");
     assert!(number("phi") >= 8.0 && number("threshold") >= 8.0, "{suspicion}");

@@ -145,7 +145,8 @@ async fn watch_follows_deletions_that_are_compacted() -> Result<(), Error> {
     let deleted = deletion.record().unwrap();
     bob.shared()?.wait_for_stamp(deleted.name(), deleted.stamp()).await?;
     let status = bob.shared()?.status().await?;
-    assert_eq!((status.size.keys, status.names), (1, 10_001));
+    // The writer's watermark takes a name too.
+    assert_eq!((status.size.keys, status.names), (1, 10_002));
     Ok(())
 }
 

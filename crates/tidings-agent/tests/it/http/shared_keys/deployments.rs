@@ -66,7 +66,7 @@ fn team_previews_applies_traces_and_rolls_back_a_push() {
             ])
         );
         assert_eq!(keys[2]["written_at"], untouched["written_at"]);
-        assert!(keys[2]["stamp"].as_u64() > untouched["stamp"].as_u64());
+        assert_eq!(keys[2]["stamp"], untouched["stamp"]);
     }
     // A new agent could show only what is left of these requests.
     let dan = Agent::start_with_seed("dan", &ann, &[]);

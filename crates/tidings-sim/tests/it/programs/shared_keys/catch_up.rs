@@ -6,7 +6,7 @@ use tidings_core::SharedWriteState;
 use tidings_sim::{DiskAfterCrash, Links, NodeIndex, Simulation};
 
 use super::large_stores::{assert_becomes_ready, import, traffic};
-use super::{get, join, key_count, set, start_with_key, status};
+use super::{get, join, key_count, set, start_with_key};
 use crate::{MINUTE, SECOND, config, durable_config};
 
 /// One megabit per second.
@@ -179,9 +179,9 @@ fn repeated_import_is_not_confirmed_before_the_first() {
     let (mut sim, nodes) = start_with_key(2, &config());
     sim.network.partition(&nodes[..1], &nodes[1..]);
     import(&mut sim, nodes[0], "app/", 10);
-    import(&mut sim, nodes[0], "app/", 10);
+    let id = import(&mut sim, nodes[0], "app/", 10);
     sim.run(SECOND);
-    assert_eq!(status(&sim, nodes[0]).unconfirmed_writes, 11);
+    assert_eq!(sim.core(nodes[0]).shared_batch_state(id), SharedWriteState::Unconfirmed);
 }
 
 #[test]

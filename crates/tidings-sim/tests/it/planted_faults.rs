@@ -134,8 +134,8 @@ fault_detection_tests! {
     s2_detects_compaction_that_loses_the_stamp: CompactionLosesStamp violates S2 with seed 9_900_009;
     s7_detects_pull_that_ends_early: PullEndsEarly violates S7 with seed 9_900_055;
     s9_detects_receipt_before_the_save: ReceiptBeforeSave violates S9 with seed 9_900_003;
-    s15_detects_draft_that_differs_from_its_source: ResumesAnyDraft violates S15 with seed 10_000_013;
-    s16_detects_late_write_without_a_gap: OmitsGapForLateWrite violates S16 with seed 10_000_013;
+    s15_detects_draft_that_differs_from_its_source: ResumesAnyDraft violates S15 with seed 10_000_017;
+    s16_detects_late_write_without_a_gap: OmitsGapForLateWrite violates S16 with seed 10_000_113;
     s9_detects_receipt_without_a_pull: ReceiptWithoutPull violates S9 with seed 9_900_000;
 }
 

@@ -72,9 +72,11 @@ impl Draft {
         *self = Self { parts, updated_at: now };
     }
 
-    /// Records that this node has caught up with a peer without needing the draft.
-    pub(super) fn on_unneeded(&mut self, now: Moment) {
-        if now.since(self.updated_at) >= LIFETIME {
+    /// Records that this node has caught up with a peer, and has taken `used_count` entries from the draft for that. A
+    /// small pull can take a few of them while a large one is still unfinished.
+    pub(super) fn on_caught_up(&mut self, used_count: usize, now: Moment) {
+        let entry_count = || self.parts.iter().filter(|part| part.entry.is_some()).count();
+        if used_count > 0 && 2 * used_count >= entry_count() || now.since(self.updated_at) >= LIFETIME {
             *self = Self::default();
         }
     }

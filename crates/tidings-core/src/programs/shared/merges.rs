@@ -201,7 +201,7 @@ impl Merges {
                 Origin::Own(_) => {}
                 Origin::Watermark { needs_save: false } => saves.include(entry),
                 Origin::Watermark { .. } | Origin::Other | Origin::Push { .. } | Origin::Pull(_) => {
-                    saves.queue(entry)
+                    saves.queue(entry);
                 }
             }
             if merge.len <= SLICE_LEN && !entry.record().is_some_and(SharedRecord::is_watermark) {

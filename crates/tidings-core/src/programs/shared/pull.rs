@@ -21,7 +21,8 @@ pub(super) struct Pull {
     parts: Vec<Part>,
     size: StoreUsage,
     has_new_entries: bool,
-    has_used_draft: bool,
+    /// The number of entries that came from the draft.
+    resumed_count: usize,
     /// Whether this node has refused an entry, so that the pull proves nothing.
     has_gap: bool,
     /// The size of the pages so far.
@@ -47,7 +48,7 @@ impl Pull {
             parts: Vec::new(),
             size: StoreUsage::default(),
             has_new_entries: false,
-            has_used_draft: false,
+            resumed_count: 0,
             has_gap: false,
             content_len: 0,
             started_at: link.now,
@@ -84,7 +85,7 @@ impl Pull {
                 self.add(Part::of_held_bucket(child, digest));
             } else if let Some(parts) = draft.matching(child, digest) {
                 for part in parts {
-                    self.has_used_draft |= part.entry.is_some();
+                    self.resumed_count += usize::from(part.entry.is_some());
                     self.add(part.clone());
                 }
             } else {
@@ -150,11 +151,7 @@ impl Pull {
         draft: &mut Draft,
         merges: &mut Merges,
     ) {
-        if self.has_used_draft {
-            *draft = Draft::default();
-        } else {
-            draft.on_unneeded(link.now);
-        }
+        draft.on_caught_up(self.resumed_count, link.now);
         merges.push(self.parts.into_iter().filter_map(|part| part.entry).collect(), Origin::Pull(outcome));
         self.fetch.report_completion(link, self.content_len);
         self.fetch.close(link);

@@ -153,7 +153,7 @@ impl Participant {
             }
             return;
         }
-        self.anti_entropy.draft.on_unneeded(link.now);
+        self.anti_entropy.draft.on_caught_up(0, link.now);
         self.retain_refusals(|id| id != peer);
         if let Some(last) = unconfirmed {
             self.owe_receipt(peer, WriteRange { after: 0, last });
@@ -189,7 +189,7 @@ impl Participant {
                 self.anti_entropy.continue_pull(link, &self.contacts, &self.store, self.readiness.is_ready());
             }
             PullProgress::Complete(outcome) => {
-                self.anti_entropy.complete_pull(link, outcome, &mut self.merges)
+                self.anti_entropy.complete_pull(link, outcome, &mut self.merges);
             }
             PullProgress::Broken => self.abandon_pull(link),
         }

@@ -134,6 +134,18 @@ fn refused_store_is_pulled_again_only_after_a_change_and_a_pause() {
 }
 
 #[test]
+fn draft_outlasts_a_pull_that_takes_little_of_it() {
+    let parts = Vec::from_iter(numbered(10).into_iter().map(|entry| draft::Part::of_entry(entry, true)));
+    let digest = SharedStore::from_iter(numbered(10)).digest();
+    for (used_count, seconds, is_kept) in [(1, 0, true), (5, 0, false), (0, 599, true), (0, 600, false)] {
+        let mut draft = draft::Draft::default();
+        draft.update(parts.clone(), &[], NOW.moment);
+        draft.on_caught_up(used_count, NOW.moment + Duration::from_secs(seconds));
+        assert_eq!(draft.matching(Bucket::ROOT, digest).is_some(), is_kept);
+    }
+}
+
+#[test]
 fn hung_disk_keeps_no_more_than_four_megabytes_of_replaced_values() {
     let mut saves = Saves::new(true);
     let large = entry("large", &vec![0; 500_000]);

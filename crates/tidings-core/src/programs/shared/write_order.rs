@@ -37,9 +37,9 @@ struct MissedOffer {
 impl WriteOrder {
     /// Returns the watermark up to which `store` has the writes of `peer`, or `None` if it may lack any small one.
     pub(super) fn written_through(&self, peer: NodeId, store: &SharedStore) -> Option<u64> {
-        let lacks_offer = self.unmerged.contains(&peer) && !planted!(IgnoresUnmergedOffers)
-            || self.missed.contains_key(&peer) && !planted!(IgnoresMissedOffers);
-        (!lacks_offer).then(|| store.watermark(peer))
+        let has_unmerged_offer = self.unmerged.contains(&peer) && !planted!(IgnoresUnmergedOffers);
+        let has_missed_offer = self.missed.contains_key(&peer) && !planted!(IgnoresMissedOffers);
+        (!has_unmerged_offer && !has_missed_offer).then(|| store.watermark(peer))
     }
 
     pub(super) fn on_marker(&mut self, peer: NodeId, marker: Option<&Value>) {

@@ -36,7 +36,7 @@ use self::anti_entropy::AntiEntropy;
 use self::confirmations::{Confirmations, Write};
 pub use self::history::{SharedChange, SharedHistory};
 use self::merges::{CompletedPull, Merge, Merges, Origin, SLICE_LEN};
-use self::offers::{MAX_OFFER_BYTES, MAX_OFFERED_VALUE_LEN, Offers};
+use self::offers::Offers;
 use self::page_server::PageServer;
 use self::readiness::Readiness;
 use self::saves::Saves;
@@ -53,7 +53,7 @@ use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Key, Value};
 use crate::types::node_name::{NodeId, NodeName};
-use crate::types::shared::batch::SharedBatch;
+use crate::types::shared::batch::MAX_OFFER_BYTES;
 use crate::types::shared::entry::SharedEntry;
 use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{MAX_NAMED_TOMBSTONES, SharedStore};
@@ -84,7 +84,7 @@ pub(crate) struct Participant {
     offers: Offers,
     /// The records that this node has written during the current call, in groups that have to arrive together.
     unoffered: Vec<Vec<SharedRecord>>,
-    /// Whether it has also made a write that is too large for an offer, counting an import's unchanged keys.
+    /// Whether it has also made a write that is too large for an offer.
     has_large_write: bool,
     watermark: Watermark,
     order: WriteOrder,
@@ -339,10 +339,7 @@ impl Participant {
     fn on_writes_applied(&mut self, writes: Vec<Write>) {
         let batches = || writes.iter().map(|write| &write.batch);
         let len: usize = batches().map(|batch| batch.encoded_len).sum();
-        // An offer could overtake the keys that an import has left alone.
-        let needs_pull =
-            |batch: &SharedBatch| batch.max_value_len > MAX_OFFERED_VALUE_LEN || batch.keeps_records();
-        if len > MAX_OFFER_BYTES || batches().any(needs_pull) {
+        if len > MAX_OFFER_BYTES || batches().any(|batch| batch.is_large) {
             self.has_large_write = true;
         } else if len > 0 {
             self.unoffered.push(batches().flat_map(|batch| batch.records().cloned()).collect());

@@ -96,7 +96,7 @@ impl Confirmations {
         let range = WriteRange { after: std::mem::replace(&mut self.applied, number), last: number };
         self.recent_bytes += batch.encoded_len;
         if batch.is_empty()
-            || batch.keeps_records()
+            || batch.is_large
             || batch.encoded_len > MAX_PUSH_BYTES
             || self.recent_bytes > MAX_RECENT_BYTES
         {

@@ -12,10 +12,6 @@ use crate::types::shared::record::SharedRecord;
 use crate::types::state_size::{StateSize, key_value_bytes};
 use crate::types::time::Moment;
 
-/// The maximum size of the records in one version.
-pub(super) const MAX_OFFER_BYTES: usize = 64 << 10;
-/// The longest value whose record fits into an owned key.
-pub(super) const MAX_OFFERED_VALUE_LEN: usize = 63 << 10;
 const OFFER_LIFETIME: Duration = Duration::from_secs(60);
 const BYTES_PER_MICROSECOND: usize = 2;
 /// What each version adds to its size for pacing.

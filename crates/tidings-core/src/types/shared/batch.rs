@@ -10,16 +10,23 @@ use super::store::{SharedStore, StoreUsage};
 use crate::types::node_name::NodeName;
 use crate::types::time::WallClock;
 
+/// The maximum size of the records in one offer.
+pub(crate) const MAX_OFFER_BYTES: usize = 64 << 10;
+/// The longest value whose record fits into an owned key.
+const MAX_OFFERED_VALUE_LEN: usize = 63 << 10;
+
 /// The records of one request, which a node saves and applies in one step. Cloning a batch copies no data.
 #[derive(Debug, Clone, Default)]
 pub struct SharedBatch {
-    /// The records to write, which have distinct names and are sorted by name.
+    /// The records to write, which have distinct names and are sorted by name. A small batch also repeats the earlier
+    /// records that it relies on, because its offer can overtake them.
     pub(crate) entries: Arc<Vec<SharedEntry>>,
-    /// The same records with their effects, and those that an import leaves alone.
+    /// The records of the keys in the request, with their effects.
     effects: Arc<[(SharedRecord, SharedEffect)]>,
     pub(crate) growth: StoreUsage,
     pub(crate) encoded_len: usize,
-    pub(crate) max_value_len: usize,
+    /// Whether the request is too large for an offer, counting the earlier records that it relies on.
+    pub(crate) is_large: bool,
     /// Whether the batch restores a backup, which also works on some nodes that are not ready.
     pub(crate) is_import: bool,
 }
@@ -41,7 +48,7 @@ pub enum SharedEffect {
 type Writes<'a> = BTreeMap<&'a str, (Option<&'a [u8]>, u64)>;
 
 impl SharedBatch {
-    /// Returns the new records, sorted by name.
+    /// Returns the records to write, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &SharedRecord> {
         self.entries.iter().filter_map(SharedEntry::record)
     }
@@ -63,13 +70,9 @@ impl SharedBatch {
         self.effects.is_empty()
     }
 
-    /// Returns whether this is an import that leaves keys alone, and so relies on the writes that made them.
-    pub(crate) fn keeps_records(&self) -> bool {
-        self.entries.len() < self.len()
-    }
-
     pub(crate) fn only_deletes(&self) -> bool {
-        !self.entries.is_empty() && self.records().all(SharedRecord::is_deleted)
+        let has = |wanted| self.effects().any(|(_, effect)| effect == wanted);
+        has(SharedEffect::Deleted) && !has(SharedEffect::Added) && !has(SharedEffect::Changed)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&SharedRecord> {
@@ -101,13 +104,13 @@ impl SharedWriter {
         &self,
         writes: impl IntoIterator<Item = (&'a str, Option<&'a [u8]>, u64)>,
     ) -> Result<SharedBatch, SharedError> {
-        Ok(self.build(validate(writes)?))
+        Ok(self.build(validate(writes)?, None))
     }
 
     /// Builds a batch that deletes the keys under `prefix`, including those that are still being saved.
     #[must_use]
     pub fn delete_prefix(&self, prefix: &str) -> SharedBatch {
-        self.build(self.deletions(prefix).collect())
+        self.build(self.deletions(prefix).collect(), Some(prefix))
     }
 
     /// Builds a batch like [`write`](Self::write), which also deletes all other keys under `prefix`.
@@ -123,7 +126,7 @@ impl SharedWriter {
         for (name, deletion) in self.deletions(prefix) {
             writes.entry(name).or_insert(deletion);
         }
-        Ok(self.build(writes))
+        Ok(self.build(writes, Some(prefix)))
     }
 
     fn deletions<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, (Option<&'a [u8]>, u64))> {
@@ -133,10 +136,17 @@ impl SharedWriter {
         existing.chain(pending).map(|record| (record.name(), (None, 0)))
     }
 
-    fn build(&self, writes: Writes<'_>) -> SharedBatch {
+    fn build(&self, writes: Writes<'_>, pruned_prefix: Option<&str>) -> SharedBatch {
         let mut batch = SharedBatch { is_import: self.is_import, ..SharedBatch::default() };
         let mut entries = Vec::new();
         let mut effects = Vec::new();
+        // The request leaves these alone, but is whole only together with them. They begin with the earlier deletions.
+        let pruned = pruned_prefix.into_iter().flat_map(|prefix| self.store.records(prefix));
+        let mut kept: Vec<_> = pruned
+            .filter(|record| !writes.contains_key(record.name()))
+            .cloned()
+            .map(SharedEntry::from)
+            .collect();
         for (name, (value, flags)) in writes {
             let previous = self.newest(name);
             if previous.is_none() && value.is_none() {
@@ -156,6 +166,7 @@ impl SharedWriter {
                 // A pending record may still be dropped.
                 Some(record) if self.is_current && self.store.record(name) == Some(record) => {
                     effects.push((record.clone(), effect));
+                    kept.push(record.clone().into());
                     continue;
                 }
                 Some(record) => record.restamped(self.now),
@@ -167,10 +178,14 @@ impl SharedWriter {
             effects.push((record.clone(), effect));
             let entry = SharedEntry::from(record);
             batch.growth = batch.growth.plus(StoreUsage::growth(previous.as_ref(), &entry));
-            batch.encoded_len += entry.encoded_len();
-            batch.max_value_len = batch.max_value_len.max(value.map_or(0, <[u8]>::len));
             entries.push(entry);
         }
+        batch.is_large = !fits_into_offer(entries.iter().chain(&kept));
+        if !batch.is_large && !effects.is_empty() {
+            entries.append(&mut kept);
+            entries.sort_by(|one, other| one.record().cmp(&other.record()));
+        }
+        batch.encoded_len = entries.iter().map(SharedEntry::encoded_len).sum();
         SharedBatch { entries: entries.into(), effects: effects.into(), ..batch }
     }
 
@@ -179,6 +194,15 @@ impl SharedWriter {
         let candidates = self.store.entry(NameHash::of(name)).into_iter().chain(pending);
         candidates.reduce(|newest, entry| if entry.beats(&newest) { entry } else { newest })
     }
+}
+
+fn fits_into_offer<'a>(mut entries: impl Iterator<Item = &'a SharedEntry>) -> bool {
+    let mut len = 0;
+    entries.all(|entry| {
+        len += entry.encoded_len();
+        len <= MAX_OFFER_BYTES
+            && entry.record().is_none_or(|record| record.value().len() <= MAX_OFFERED_VALUE_LEN)
+    })
 }
 
 fn validate<'a>(
@@ -214,5 +238,29 @@ mod tests {
         store.extend([&import, &concurrent].map(|batch| batch.entries[0].clone()));
         let record = store.record("color").unwrap();
         assert_eq!((record.value(), record.writer(), record.written_at().0), (&b"red"[..], "ann", 10));
+    }
+
+    #[test]
+    fn request_carries_what_it_relies_on_unless_that_makes_it_large() {
+        for (count, is_large) in [(2, false), (2_000, true)] {
+            let mut writer = SharedWriter {
+                store: SharedStore::default(),
+                pending: Vec::new(),
+                name: NodeName::new("ann").unwrap(),
+                now: WallClock(10),
+                is_import: true,
+                is_current: true,
+            };
+            let names = Vec::from_iter((0..count).map(|index| format!("app/{index}")));
+            let keys = || names.iter().map(|name| (name.as_str(), Some(&b"1"[..]), 0));
+            writer.store.extend(writer.write(keys()).unwrap().entries.to_vec());
+            let repeated = writer.write(keys()).unwrap();
+            writer.store.extend(writer.replace_prefix("app/", keys().take(1)).unwrap().entries.to_vec());
+            let deletion = writer.delete_prefix("app/");
+            for (batch, effect_count, new_count) in [(repeated, count, 0), (deletion, 1, 1)] {
+                assert_eq!((batch.is_large, batch.len()), (is_large, effect_count));
+                assert_eq!(batch.records().count(), if is_large { new_count } else { count });
+            }
+        }
     }
 }

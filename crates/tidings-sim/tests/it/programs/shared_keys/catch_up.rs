@@ -208,3 +208,17 @@ fn changed_key_of_an_import_does_not_overtake_its_unchanged_ones() {
     sim.run_until(MINUTE, |sim| get(sim, nodes[1], "app/route") == Ok(Some("/admin"))).unwrap();
     assert_eq!(key_count(&sim, nodes[1], "app/"), 2_001);
 }
+
+#[test]
+fn small_push_passes_a_slow_catch_up() {
+    let (mut sim, nodes) = start_with_key(3, &config());
+    let push = |sim: &mut Simulation, route: &[u8]| {
+        sim.import_shared(nodes[0], [("web/auth", Some(&b"on"[..])), ("web/route", Some(route))]).unwrap();
+    };
+    push(&mut sim, b"/public");
+    sim.network.limit_bandwidth(Links::ToAny([nodes[2]].into()), SLOW);
+    import(&mut sim, nodes[1], "app/", 6_000);
+    sim.run(3 * SECOND);
+    push(&mut sim, b"/admin");
+    sim.run_until(2 * SECOND, |sim| get(sim, nodes[2], "web/route") == Ok(Some("/admin"))).unwrap();
+}

@@ -136,7 +136,10 @@ impl Participant {
         wants_response: bool,
         unconfirmed: Option<u64>,
     ) {
-        self.anti_entropy.claims.on_digest(peer, link.now);
+        // A node with a claim also sends periodic digests and reminders while it is still pulling.
+        if !wants_response && unconfirmed.is_none() && digest != self.store.digest() {
+            self.anti_entropy.claims.on_digest(peer, link.now);
+        }
         if !self.exchanges_with(peer) {
             return;
         }

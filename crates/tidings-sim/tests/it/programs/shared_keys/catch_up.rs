@@ -222,3 +222,16 @@ fn small_push_passes_a_slow_catch_up() {
     push(&mut sim, b"/admin");
     sim.run_until(2 * SECOND, |sim| get(sim, nodes[2], "web/route") == Ok(Some("/admin"))).unwrap();
 }
+
+#[test]
+fn claim_lasts_through_a_long_pull() {
+    let (mut sim, nodes) = start_with_key(2, &config());
+    let mut workers = vec![nodes[1]];
+    workers.extend((0..5).map(|index| sim.start_beside(nodes[1], &format!("w{index}"), config(), &nodes)));
+    sim.run(20 * SECOND);
+    sim.network.limit_bandwidth(Links::FromAny([nodes[0]].into()), SLOW);
+    import(&mut sim, nodes[0], "app/", 10_000);
+    // One copy takes 42 seconds.
+    let time = sim.run_until(5 * MINUTE, |sim| have_whole(sim, &workers, "app/", 10_000));
+    assert!(time.is_some_and(|time| time < 46 * SECOND), "{time:?}");
+}

@@ -394,8 +394,10 @@ impl Quota {
     }
 
     fn take_tokens(&mut self, cost: f64, now: Moment) -> Result<(), Duration> {
+        // A worker that starts its node in its first request has had no share with which to save up for the next ones.
+        let max_first_tokens = if self.burst.is_none() { DEFAULT_SAVED_REQUESTS_PER_NODE } else { 1.0 };
         match &mut self.credit {
-            Some(credit) => credit.try_acquire(&mut self.bucket, cost, now),
+            Some(credit) => credit.try_acquire(&mut self.bucket, cost, max_first_tokens, now),
             None => self.bucket.try_acquire(cost, now),
         }
     }

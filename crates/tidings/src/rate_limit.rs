@@ -260,7 +260,8 @@ impl RateLimit {
     /// each. A node without seeds or known peers starts with what it has saved up since it last used the limit. That is
     /// the whole burst in a new data directory, or without one.
     /// Any other node starts with nothing saved up, and gets its one extra request only once it has run for as long as
-    /// its share, or an equal one, needs to earn it, or for four minutes.
+    /// its share, or an equal one, needs to earn it, or for four minutes. With the default burst, it can earn up to
+    /// four such requests before its first.
     #[must_use]
     pub fn with_burst(self, burst: impl Into<Option<Duration>>) -> Self {
         let burst = burst.into();

@@ -41,16 +41,18 @@ impl Credit {
         self.updated_at = self.updated_at.max(now);
     }
 
-    /// Takes `cost` tokens from `bucket`, or returns how long to wait before retrying.
+    /// Takes `cost` tokens from `bucket`, or returns how long to wait before retrying. The node's first request finds
+    /// what the node has earned by then, up to `max_first_tokens`.
     pub(super) fn try_acquire(
         &mut self,
         bucket: &mut TokenBucket,
         cost: f64,
+        max_first_tokens: f64,
         now: Moment,
     ) -> Result<(), Duration> {
         let earned = self.earned_by(now);
         if self.first_token_at.take_if(|at| earned >= 1.0 || *at <= now).is_some() {
-            bucket.ensure_one_token(now);
+            bucket.ensure_tokens(earned.clamp(1.0, max_first_tokens), now);
         }
         if cost > bucket.capacity().max(earned) {
             let delay = Duration::try_from_secs_f64((cost - earned) / self.rate).unwrap_or(MAX_RETRY_DELAY);

@@ -61,9 +61,9 @@ impl TokenBucket {
         self.tokens = 0.0;
     }
 
-    pub(super) fn ensure_one_token(&mut self, now: Moment) {
+    pub(super) fn ensure_tokens(&mut self, tokens: f64, now: Moment) {
         self.refill(now);
-        self.tokens = self.tokens.max(1.0);
+        self.tokens = self.tokens.max(tokens);
     }
 
     /// Takes `cost` tokens, or returns how long to wait before retrying.

@@ -12,7 +12,7 @@ impl Node {
     /// [`RateLimit`] for more.
     ///
     /// The cluster exceeds the limit by at most its [burst](RateLimit::with_burst) plus one request per node.
-    /// Choose a burst, because the default rejects many requests that arrive at random. For a limit for each client, use
+    /// For a strict quota, choose a small burst. For a limit for each client, use
     /// [`expiring_counters`](Self::expiring_counters) instead.
     ///
     /// A new limit works at once, because each node starts with an equal share of the rate. About a third of

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidings::Node;
+use tidings::internal::set_rate_limit_head_start;
 use tidings::rate_limit::RateLimit;
 use tidings::testing::Network;
 use tidings_core::Rng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::sample::sampled_test;
 
@@ -94,6 +95,51 @@ async fn default_burst_admits_light_traffic_and_bounds_an_overload() {
     let (_, admitted) = offer(&nodes, 50, 60, 1).await;
     println!("eight nodes admitted {admitted} in a minute");
     assert!((570..=600 + 8 * 4 + 8).contains(&admitted), "{admitted}");
+}
+
+/// Starts a worker's node and its limit of ten a second, in a process that has already run for `head_start`.
+async fn start_worker(network: &Network, name: &str, seed: &str, head_start: Duration) -> (Node, RateLimit) {
+    let node = Node::builder(name).network(network).seeds([seed]).start().await.unwrap();
+    node.joined().await.unwrap();
+    set_rate_limit_head_start(&node, head_start);
+    let limit = node.rate_limit("api", 10.0).await.unwrap();
+    (node, limit)
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_that_start_in_their_first_requests_admit_light_traffic() {
+    let mut rejected = 0;
+    for seed in 0..20 {
+        let network = Network::new();
+        let mut rng = Rng::new(seed);
+        let mut workers = Vec::new();
+        let forked_at = Instant::now();
+        sleep(3 * SECOND).await;
+        for _ in 0..30 {
+            while !rng.random_ratio(3, 100) {
+                sleep(SECOND / 100).await;
+            }
+            let index = workers.len().min(*rng.pick(&[0, 1, 2, 3, 4, 5, 6, 7]).unwrap());
+            if index == workers.len() {
+                workers.push(start_worker(&network, &format!("n{index}"), "n0", forked_at.elapsed()).await);
+            }
+            rejected += usize::from(workers[index].1.try_acquire(1).is_err());
+        }
+    }
+    println!("cold workers rejected {rejected} of 600");
+    assert!(rejected <= 12, "{rejected} of 600");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_worker_admits_only_what_its_process_has_earned() {
+    let network = Network::new();
+    let _first = start_worker(&network, "n0", "n0", Duration::ZERO).await;
+    for (name, head_start, expected) in [("young", Duration::ZERO, 0..=0), ("old", 60 * SECOND, 2..=4)] {
+        let (node, limit) = start_worker(&network, name, "n0", head_start).await;
+        let admitted = (0..50).filter(|_| limit.try_acquire(1).is_ok()).count();
+        assert!(expected.contains(&admitted), "{name}: {admitted}");
+        node.stop().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -180,7 +180,9 @@ impl SharedWriter {
             batch.growth = batch.growth.plus(StoreUsage::growth(previous.as_ref(), &entry));
             entries.push(entry);
         }
-        batch.is_large = !fits_into_offer(entries.iter().chain(&kept));
+        // A compact tombstone has no name, so it may be one of those deletions, and only a snapshot can carry it.
+        let may_rely_on_compact = pruned_prefix.is_some() && self.store.has_compact_tombstones();
+        batch.is_large = may_rely_on_compact || !fits_into_offer(entries.iter().chain(&kept));
         if !batch.is_large && !effects.is_empty() {
             entries.append(&mut kept);
             entries.sort_by(|one, other| one.record().cmp(&other.record()));
@@ -238,6 +240,24 @@ mod tests {
         store.extend([&import, &concurrent].map(|batch| batch.entries[0].clone()));
         let record = store.record("color").unwrap();
         assert_eq!((record.value(), record.writer(), record.written_at().0), (&b"red"[..], "ann", 10));
+    }
+
+    #[test]
+    fn deletion_by_prefix_does_not_overtake_tombstones_without_names() {
+        let mut writer = SharedWriter {
+            store: SharedStore::default(),
+            pending: Vec::new(),
+            name: NodeName::new("ann").unwrap(),
+            now: WallClock(10),
+            is_import: false,
+            is_current: true,
+        };
+        let key = |name| (name, Some(&b"1"[..]), 0);
+        writer.store.extend(writer.write([key("app/a"), key("app/b")]).unwrap().entries.to_vec());
+        writer.store.extend(writer.replace_prefix("app/", [key("app/b")]).unwrap().entries.to_vec());
+        writer.store.compact_oldest_tombstone();
+        assert!(writer.delete_prefix("app/").is_large);
+        assert!(!writer.write([key("app/c")]).unwrap().is_large);
     }
 
     #[test]

@@ -266,6 +266,16 @@ mod enabled {
         IgnoresMissedOffers,
         /// Reports no gap when an overtaken write arrives. Violates S16 (writes before messages).
         OmitsGapForLateWrite,
+        /// Keeps pulling from a slow source while another one waits. Violates SK12 (turns).
+        NeverGivesWay,
+        /// Pulls from another machine while a node of its own does so. Violates SK12 (claims).
+        IgnoresClaims,
+        /// Serves large pulls without a place. Violates SK12 (a slow uplink carries few copies).
+        ServesAllPullsAtOnce,
+        /// Leaves an import's unchanged keys alone during a partition. Violates SK3 (an import beats earlier writes).
+        NeverRestampsImports,
+        /// Refuses deletions after a failed save. Violates SK7 (a store can always shrink).
+        RefusesDeletionOnFullDisk,
     }
 
     /// Enables `fault` for the current thread, replacing any earlier fault. `None` restores correct

@@ -30,6 +30,13 @@ impl Drop for PlantedFaultGuard {
     }
 }
 
+/// Asserts that `test` fails once `fault` is planted.
+#[track_caller]
+pub fn assert_fails_with(fault: PlantedFault, test: fn()) {
+    let _guard = PlantedFaultGuard::new(fault);
+    assert!(std::panic::catch_unwind(test).is_err(), "{fault:?} is not found");
+}
+
 /// Enables the deliberate bug `fault`, and asserts that it makes the scenario of some random seed violate the
 /// invariant `promise` before any other invariant.
 ///

@@ -43,7 +43,7 @@ impl Claims {
             Self::Other { id, until } if until > link.now => id,
             Self::None | Self::Other { .. } => peer,
         };
-        if peer <= holder && link.is_local(peer) {
+        if peer <= holder && link.is_local(peer) && !planted!(IgnoresClaims) {
             *self = Self::Other { id: peer, until: link.now + LIFETIME_INTERVALS * link.config.interval };
         }
     }

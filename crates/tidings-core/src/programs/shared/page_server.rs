@@ -61,7 +61,7 @@ impl Session {
         self.content_len += page.content_len();
         let is_large =
             self.content_len > MAX_SMALL_UPLOAD_BYTES || link.streams.uploads.is_waiting(STORE_OWNER, peer);
-        if !is_large || link.is_local(peer) {
+        if !is_large || link.is_local(peer) || planted!(ServesAllPullsAtOnce) {
             return Some(page);
         }
         let size = self.snapshot.store.encoded_len();

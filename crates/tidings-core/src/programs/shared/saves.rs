@@ -120,7 +120,8 @@ impl Saves {
 
     /// Returns whether to try saving `batch`. A deletion may be what a full disk needs.
     pub(super) fn accepts(&self, batch: &SharedBatch) -> bool {
-        !self.is_failing() || batch.only_deletes() && self.running.as_ref().is_none_or(|save| !save.is_hung)
+        let is_deletion = batch.only_deletes() && !planted!(RefusesDeletionOnFullDisk);
+        !self.is_failing() || is_deletion && self.running.as_ref().is_none_or(|save| !save.is_hung)
     }
 
     pub(super) fn is_running(&self) -> bool {

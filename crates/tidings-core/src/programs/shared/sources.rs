@@ -95,7 +95,8 @@ impl Sources {
     /// Returns whether a pull from `source` that has run for `elapsed` has to give way to another.
     pub(super) fn ends_turn(&mut self, source: NodeId, elapsed: Duration) -> bool {
         let is_over = elapsed >= FIRST_TURN * (1 << self.switch_count.min(16))
-            && self.urgent.iter().chain(&self.differing).any(|other| other.id != source);
+            && self.urgent.iter().chain(&self.differing).any(|other| other.id != source)
+            && !planted!(NeverGivesWay);
         if is_over {
             self.switch_count += 1;
             self.urgent.retain(|queued| queued.id != source);

@@ -60,7 +60,8 @@ impl Gossiper {
             name: self.name().clone(),
             now: now.wall,
             is_import,
-            is_current: is_import && participant.is_current(self.cluster()),
+            is_current: is_import
+                && (participant.is_current(self.cluster()) || planted!(NeverRestampsImports)),
         })
     }
 

@@ -3,10 +3,12 @@
 use std::num::NonZeroU32;
 
 use tidings_core::SharedWriteState;
+use tidings_core::internal::PlantedFault;
 use tidings_sim::{DiskAfterCrash, Links, NodeIndex, Simulation};
 
 use super::large_stores::{assert_becomes_ready, import, traffic};
 use super::{get, join, key_count, set, start_with_key};
+use crate::planted_faults::assert_fails_with;
 use crate::{MINUTE, SECOND, config, durable_config};
 
 /// One megabit per second.
@@ -234,4 +236,16 @@ fn claim_lasts_through_a_long_pull() {
     // One copy takes 42 seconds.
     let time = sim.run_until(5 * MINUTE, |sim| have_whole(sim, &workers, "app/", 10_000));
     assert!(time.is_some_and(|time| time < 46 * SECOND), "{time:?}");
+}
+
+#[test]
+fn planted_faults_of_catching_up_are_found() {
+    assert_fails_with(PlantedFault::NeverGivesWay, running_node_leaves_a_slow_source);
+    assert_fails_with(PlantedFault::IgnoresClaims, claim_lasts_through_a_long_pull);
+    assert_fails_with(PlantedFault::ServesAllPullsAtOnce, slow_uplink_carries_an_import_at_most_twice);
+    assert_fails_with(PlantedFault::NeverRestampsImports, import_during_a_partition_beats_the_other_side);
+    assert_fails_with(
+        PlantedFault::RefusesDeletionOnFullDisk,
+        super::deletion_is_tried_after_a_failed_save_but_not_during_a_hung_one,
+    );
 }

@@ -3,6 +3,7 @@
 //!
 //! The warnings appear in the status and, at most once an hour, in the log.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -160,9 +161,13 @@ impl DriverStateView<'_> {
             is_own_name || self.core.has_seed_answered(*address) || self.core.is_self_seed(*address)
         };
         let answered = seeds.seeds.iter().flat_map(|(_, addresses)| addresses).copied().filter(has_answered);
-        let heard: BTreeSet<_> =
-            answered.chain(self.member_addresses()).chain(gone.iter().copied()).map(identify).collect();
-        let is_heard = |address: &SocketAddr| heard.contains(&identify(*address));
+        let heard: BTreeSet<_> = answered.chain(gone.iter().copied()).map(identify).collect();
+        // A joining node asks after every message, and listing the members takes long in a large cluster.
+        let members =
+            LazyCell::new(|| BTreeSet::from_iter(self.member_addresses().into_iter().map(identify)));
+        let is_heard = |address: &SocketAddr| {
+            heard.contains(&identify(*address)) || members.contains(&identify(*address))
+        };
         let are_all_heard = |addresses: &[SocketAddr], is_ipv4: bool| {
             let mut of_version = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();
             of_version.peek().is_some() && of_version.all(is_heard)

@@ -142,6 +142,14 @@ const PEER_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// anyway. Sharing a wakeup matters because wakeups are most of an idle node's CPU cost.
 const PEER_SAVE_TIMER_SLACK: Duration = Duration::from_secs(1);
 
+/// Like `tokio::select!`, whose random order keeps busy inputs from starving the others. No seed determines that order,
+/// so a simulated node takes its inputs in the order of the branches.
+macro_rules! select_input {
+    ($is_simulated:expr; $($branches:tt)*) => {
+        if $is_simulated { tokio::select! { biased; $($branches)* } } else { tokio::select! { $($branches)* } }
+    };
+}
+
 /// The arguments of [`Driver::new`].
 pub(crate) struct DriverParams {
     pub(crate) core: Gossiper,
@@ -339,7 +347,8 @@ impl Driver {
                 timer.set(sleep_until(wake_at));
             }
             self.stats.runtime_stalls.expect_wakeup(Some(wake_at));
-            tokio::select! {
+            select_input! {
+                self.clock.is_simulated();
                 () = &mut timer => self.on_timer().await,
                 readable = await_after_backoff(self.network.receive_paused_until, self.network.socket.readable()) => {
                     self.receive_datagram_batch(readable, SocketId::Main, &mut buffer).await;
@@ -358,18 +367,6 @@ impl Driver {
                         self.on_ports_closed(check);
                     }
                 }
-                command = self.commands.recv() => match command {
-                    Some(Command::Stop) | None => return,
-                    Some(Command::Pause(resume, paused_reply)) => {
-                        // If the caller has gone, the sender of `resume` is dropped too, so the pause ends at
-                        // once.
-                        let _ = paused_reply.send(());
-                        self.stats.runtime_stalls.expect_wakeup(None);
-                        let _ = resume.await;
-                    }
-                    Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
-                    Some(command) => self.handle_command(command),
-                },
                 result = join_task_if_running(&mut self.persistence.state_save_task) => {
                     self.state_saver().on_state_saved(result);
                     self.publish_disk_health();
@@ -392,6 +389,18 @@ impl Driver {
                     self.contact_points.apply_to_core(&mut self.core, now, addresses);
                     self.stats.has_seed_news = true;
                 }
+                command = self.commands.recv() => match command {
+                    Some(Command::Stop) | None => return,
+                    Some(Command::Pause(resume, paused_reply)) => {
+                        // If the caller has gone, the sender of `resume` is dropped too, so the pause ends at
+                        // once.
+                        let _ = paused_reply.send(());
+                        self.stats.runtime_stalls.expect_wakeup(None);
+                        let _ = resume.await;
+                    }
+                    Some(Command::SendJoinProbe(probe)) => self.send_join_probe(probe).await,
+                    Some(command) => self.handle_command(command),
+                },
             }
         }
     }
@@ -469,7 +478,7 @@ impl Driver {
         self.sync_maintenance_if_due();
         self.shared_keys.merge_remains_if_ready(&mut self.core, &mut self.clock);
         // A subscriber must find the writes before its message in the snapshot.
-        let has_shared_change = self.shared_keys.flush(&mut self.core);
+        let has_shared_change = self.shared_keys.flush(&mut self.core, &self.clock);
         let now = self.clock.now();
         self.update_snapshot_addresses();
         self.subscriptions.notify_subscribers(&mut self.core, now, has_shared_change);

@@ -18,6 +18,7 @@ pub use crate::services::node_methods::settled_membership;
 pub use crate::shared::prefix::check_deleted_prefix;
 pub use crate::topics::node_methods::publish_with_receipt;
 pub use crate::topics::publish_receipt::PublishReceipt;
+pub use crate::transport::memory_network::with_wall_clock;
 
 /// Further settings of a [`Builder`](crate::Builder), and other ways to use one.
 pub mod builder {

@@ -299,6 +299,7 @@ async fn run_resolver<R>(
             .min()
             .unwrap_or(now + MAX_RESOLVE_INTERVAL);
         tokio::select! {
+            biased;
             Some(Ok((index, result))) = lookups.join_next() => {
                 schedules[index].record_result(&seeds[index], &result, isolation.get());
                 if result.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {

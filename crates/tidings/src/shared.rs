@@ -270,7 +270,8 @@ impl SharedKeys {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let result = self.node.runtime().run(async { tokio::task::spawn_blocking(work).await }).await?;
+        let clock = self.node.new_clock();
+        let result = self.node.runtime().run(async move { clock.spawn_blocking(work).await }).await?;
         result.map_err(|_| Error::Stopped)
     }
 
@@ -306,6 +307,7 @@ impl SharedKeys {
             result => return Ok(result?),
         }
         tokio::select! {
+            biased;
             result = self.ready() => result?,
             result = self.node.runtime().sleep(READY_TIMEOUT) => result?,
         }

@@ -193,7 +193,7 @@ impl Driver {
         self.stats.runtime_stalls.on_wakeup();
         self.expire_values_and_emit_events(now);
         // A synchronous reader must not lag behind what this read shows.
-        self.shared_keys.flush(&mut self.core);
+        self.shared_keys.flush(&mut self.core, &self.clock);
         DriverStateView { core: &self.core, now, stats: &self.stats }
     }
 }

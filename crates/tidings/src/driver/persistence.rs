@@ -198,7 +198,7 @@ impl Driver {
             disk.restore_own_state().and(restore_shared_keys())?;
             installation.map_or(Ok(()), |installation| installation.restore())
         };
-        self.persistence.file_restore_task = Some(tokio::task::spawn_blocking(restore));
+        self.persistence.file_restore_task = Some(self.clock.spawn_blocking(restore));
     }
 
     pub(super) fn on_files_restored(&mut self, result: io::Result<()>) {
@@ -259,7 +259,7 @@ impl StateSaver<'_> {
             let disk = Arc::clone(disk);
             self.persistence.pending_save.start(mark);
             let save = move || (mark, disk.save_own_state(payload));
-            self.persistence.state_save_task = Some(tokio::task::spawn_blocking(save));
+            self.persistence.state_save_task = Some(self.clock.spawn_blocking(save));
         }
     }
 
@@ -431,7 +431,7 @@ impl StateSaver<'_> {
         if !is_searching && !would_lose_members && peers != self.persistence.saved_peers {
             let disk = Arc::clone(disk);
             let save = move || disk.save_peers(&peers).map(|()| peers);
-            self.persistence.peers_save_task = Some(tokio::task::spawn_blocking(save));
+            self.persistence.peers_save_task = Some(self.clock.spawn_blocking(save));
         }
     }
 
@@ -465,7 +465,7 @@ impl StateSaver<'_> {
     /// Merges the journal into the state files, so that a stopped node has two copies of its latest writes.
     async fn compact_journal(&self) {
         let Some(disk) = self.persistence.disk.clone() else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.compact_journal()).await {
+        if let Ok(Err(error)) = self.clock.spawn_blocking(move || disk.compact_journal()).await {
             tracing::warn!(
                 %error,
                 "cannot merge the journal (the log of recent writes) into the state files, so it has the only copy of \

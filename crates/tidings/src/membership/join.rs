@@ -83,7 +83,7 @@ impl Node {
         self.run_in_driver(|driver, now| {
             driver.core.found(now);
             driver.end_seed_check();
-            driver.shared_keys.flush(&mut driver.core);
+            driver.shared_keys.flush(&mut driver.core, &driver.clock);
         })
         .await
     }

@@ -103,12 +103,13 @@ impl RateLimitSyncTask {
         self.publish_share_ledgers().await?;
         self.request_share_confirmation(limits).await?;
         tokio::select! {
-            notice = self.share_ledger_watch.next() => self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now()),
+            biased;
             views = wait_for_confirmation_answers(&mut self.pending_share_confirmation) => {
                 if let Some(confirmation) = self.pending_share_confirmation.take() {
                     confirmation.confirm_if_all_answered(&self.upgrade_node()?, views).await?;
                 }
             }
+            notice = self.share_ledger_watch.next() => self.apply_watch_event(notice.ok_or(Error::Stopped)?, signal.now()),
             () = signal.wake.notified() => {}
             () = sleep(if is_busy { BUSY_UPDATE_INTERVAL } else { IDLE_UPDATE_INTERVAL }) => {}
         }

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tidings_core::{Moment, Time, WallClock};
+use tokio::task::JoinHandle;
 
 /// The source of the node's monotonic time and wall-clock time.
 ///
@@ -66,6 +67,19 @@ impl Clock {
     /// Creates a clock whose wall time follows tokio's clock from `origin`, a tokio instant and its Unix time.
     pub(crate) fn simulated(origin: (tokio::time::Instant, Duration)) -> Self {
         Self { simulated_wall_clock_origin: Some(origin), ..Self::start() }
+    }
+
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.simulated_wall_clock_origin.is_some()
+    }
+
+    /// Runs `work` on a blocking thread. In simulated time, it runs as an ordinary task instead, because a thread would
+    /// finish at another point in each run of a test.
+    pub(crate) fn spawn_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        if self.is_simulated() { tokio::spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
     }
 
     pub(crate) fn now(&mut self) -> Time {

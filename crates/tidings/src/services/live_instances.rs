@@ -193,10 +193,11 @@ async fn publish_lookup_changes(
             has_changed
         });
         tokio::select! {
+            biased;
+            () = sender.closed() => return,
             // If the node has stopped, the next read says so.
             _ = subscription.changed() => {}
             () = sleep(RECHECK_INTERVAL) => {}
-            () = sender.closed() => return,
         }
     }
 }

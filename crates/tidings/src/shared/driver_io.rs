@@ -82,10 +82,10 @@ impl SharedKeysIo {
     }
 
     /// Returns whether the store may have changed.
-    pub(crate) fn flush(&mut self, core: &mut Gossiper) -> bool {
+    pub(crate) fn flush(&mut self, core: &mut Gossiper, clock: &Clock) -> bool {
         let has_changed = core.poll_shared_change();
         if has_changed {
-            self.publish_changes(core);
+            self.publish_changes(core, clock);
         }
         while let Some(&(id, _)) = self.pending_writes.front()
             && let state = core.shared_batch_state(id)
@@ -99,14 +99,13 @@ impl SharedKeysIo {
             && let Some(files) = self.files.clone()
         {
             self.save_count += 1;
-            self.save_task = Some(tokio::task::spawn_blocking(move || {
-                files.lock().expect("saving does not panic").save(&save)
-            }));
+            self.save_task =
+                Some(clock.spawn_blocking(move || files.lock().expect("saving does not panic").save(&save)));
         }
         has_changed
     }
 
-    fn publish_changes(&mut self, core: &mut Gossiper) {
+    fn publish_changes(&mut self, core: &mut Gossiper, clock: &Clock) {
         let previous = self.snapshots.send_replace(SharedSnapshot::of(core));
         match core.poll_shared_updates() {
             Some(updates) if updates.is_empty() => return,
@@ -114,7 +113,7 @@ impl SharedKeysIo {
             None => {
                 self.watchers.wake_all();
                 // Freeing a store that a large merge has replaced takes time.
-                tokio::task::spawn_blocking(move || drop(previous));
+                clock.spawn_blocking(move || drop(previous));
             }
         }
         if let Some(warning) = self.first_use_warning.take() {

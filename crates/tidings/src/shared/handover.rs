@@ -17,6 +17,7 @@ impl Node {
             self.shared()?.wait_for_confirmations().await
         };
         tokio::select! {
+            biased;
             Ok(()) = hand_over => Ok(()),
             result = self.runtime().sleep(DRAIN_ON_LEAVE_TIMEOUT) => result,
         }

@@ -54,7 +54,11 @@ use crate::transport::{ByteStream, Transport};
 /// # Cancel safety
 /// All methods are synchronous, so there is nothing to cancel.
 #[derive(Debug, Clone, Default)]
-pub struct Network(Arc<SharedNetwork>);
+pub struct Network {
+    shared: Arc<SharedNetwork>,
+    /// The Unix time at the origin for the nodes that are started with this handle, if it is not the system's.
+    wall_clock_origin: Option<Duration>,
+}
 
 #[derive(Debug, Default)]
 struct SharedNetwork {
@@ -195,11 +199,13 @@ impl Network {
 
     /// Returns the origin of all nodes' clocks, as a tokio instant and as Unix time.
     fn clock_origin(&self) -> (Instant, Duration) {
-        *self.0.clock_origin.get_or_init(|| (Instant::now(), clock::unix_time()))
+        let (instant, unix_time) =
+            *self.shared.clock_origin.get_or_init(|| (Instant::now(), clock::unix_time()));
+        (instant, self.wall_clock_origin.unwrap_or(unix_time))
     }
 
     fn lock_topology(&self) -> MutexGuard<'_, Topology> {
-        self.0.topology.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.topology.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -276,4 +282,11 @@ async fn receive_from_inbox<T>(inbox: &Inbox<T>) -> io::Result<(T, SocketAddr)> 
 /// Creates a clock that follows the virtual time of `network`, or the system's time if `network` is `None`.
 pub(crate) fn clock_for(network: Option<&Network>) -> Clock {
     network.map(Network::clock_origin).map_or_else(Clock::start, Clock::simulated)
+}
+
+/// Returns a handle to `network` whose nodes have a clock of their own. It showed `unix_time` when the network's first
+/// node started.
+#[must_use]
+pub fn with_wall_clock(network: &Network, unix_time: Duration) -> Network {
+    Network { wall_clock_origin: Some(unix_time), ..network.clone() }
 }

@@ -227,6 +227,7 @@ impl StreamTask {
         }
         loop {
             let outcome = tokio::select! {
+                biased;
                 message = self.outgoing_messages.recv() => match message {
                     Some(bytes) => {
                         let bytes = self.cipher.as_mut().map(|cipher| cipher.seal(&bytes)).unwrap_or(bytes);

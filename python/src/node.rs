@@ -9,8 +9,10 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
-use tidings::internal::shared::{SavedMap, saved_map};
-use tidings::internal::{restore_key_files, set_rate_limit_head_start};
+use tidings::internal::shared::{SavedMap, has_whole_store, saved_map};
+use tidings::internal::{
+    found_on_own_machine, is_same_machine, restore_key_files, set_rate_limit_head_start,
+};
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
 
@@ -79,6 +81,13 @@ pub(crate) fn start(
     Ok(Future::new(async { started.await.map_err(|error: Error| to_exception(error)) }))
 }
 
+async fn has_other_machine(node: &tidings::Node) -> Result<bool, Error> {
+    let is_elsewhere = |member: &tidings::Member| {
+        member.standing != MemberState::Departed && !is_same_machine(member.address.ip(), node.address().ip())
+    };
+    Ok(node.members().await?.iter().any(is_elsewhere))
+}
+
 impl Node {
     fn check_writable(&self) -> PyResult<()> {
         if self.has_data_dir { Ok(()) } else { Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM)) }
@@ -129,7 +138,7 @@ impl Node {
                 Some(value) => node.shared()?.set(&key, value).await?,
                 None => node.shared()?.delete(&key).await?,
             };
-            write.confirmed_or_alone().await
+            Ok(write.confirmed_or_alone().await? || !has_other_machine(&node).await?)
         })
     }
 
@@ -138,10 +147,10 @@ impl Node {
         self.call(async move |node| {
             for write in node.shared()?.delete_prefix(&prefix).await? {
                 if !write.confirmed_or_alone().await? {
-                    break;
+                    return Ok(!has_other_machine(&node).await?);
                 }
             }
-            Ok(())
+            Ok(true)
         })
     }
 
@@ -223,6 +232,10 @@ impl Node {
         self.call(async |node| Ok(node.shared()?.status().await?.is_holder))
     }
 
+    fn has_whole_store(&self) -> PyResult<Future> {
+        self.call(async |node| has_whole_store(&node.shared()?).await)
+    }
+
     fn has_key_mismatch(&self) -> PyResult<Future> {
         self.call(async |node| node.has_key_mismatch().await)
     }
@@ -239,7 +252,7 @@ impl Node {
     }
 
     fn found(&self) -> PyResult<Future> {
-        self.call(async |node| node.found().await)
+        self.call(async |node| found_on_own_machine(&node).await)
     }
 
     fn set_seeds(&self, seeds: Vec<String>) -> PyResult<Future> {

@@ -296,8 +296,8 @@ class Member:
             logger.warning("starting with an empty store, because no keys are saved in %s", self._directory.path)
 
     def _may_found(self, node: _native.Node) -> bool:
-        # Without saved keys, a lost disk must not look like an empty configuration while another host may have them.
-        return (wait(node.has_keys()) or not self._other_seeds(node)) and not wait(node.has_key_mismatch())
+        # A lost disk must not look like an empty configuration while another host may have the keys.
+        return (wait(node.has_whole_store()) or not self._other_seeds(node)) and not wait(node.has_key_mismatch())
 
     def _other_seeds(self, node: _native.Node) -> dict[str, set[str]]:
         """Returns the seeds that may be other hosts, with the IP addresses to which they resolve."""

@@ -10,6 +10,7 @@ from typing import TypeVar, final, overload
 from . import _arguments, _native, _streams
 from ._counters import Counters
 from ._lifecycle import START_TIMEOUT, Lifecycle
+from ._member import logger
 from ._native import NotReady
 from ._rate_limit import RateLimit, RateLimits
 from ._settings import Settings
@@ -21,6 +22,12 @@ T = TypeVar("T")
 # How long a read waits while the cluster's very first keys are arriving.
 _READ_TIMEOUT = 2.0
 _UNCONFIRMED = "no other process has confirmed the write yet, but it stays in effect and spreads when it can"
+
+
+def _report(is_safe: bool) -> bool:
+    if not is_safe:
+        logger.warning("no other host is in reach, so the write is saved only on this one until they return")
+    return is_safe
 
 
 @final
@@ -133,30 +140,33 @@ class Node:
         """Returns all keys that begin with `prefix`, with their values."""
         return self._read(_native.Node.get_prefix, _arguments.text("prefix", prefix))
 
-    def set(self, key: str, value: str | bytes, timeout: float | None = 5) -> None:
-        """Saves `value`, and waits until a second process has saved it too, unless no other is live.
+    def set(self, key: str, value: str | bytes, timeout: float | None = 5) -> bool:
+        """Saves `value`, and waits until another host has saved it too, or another process in a cluster of one host.
+
+        Returns `False`, and logs a warning, if the other hosts are down or out of reach. The write then stays in
+        effect, and spreads when they return.
 
         Of two concurrent writes of one key, one silently loses. Unlike in Django's cache, `timeout` only limits the
         wait. Keys never expire.
 
         Raises:
-            TimeoutError: The write was not confirmed in time. It still spreads.
+            TimeoutError: A live process has not confirmed the write in time. It still spreads.
         """
-        self._write(key, _arguments.data("value", value), timeout)
+        return self._write(key, _arguments.data("value", value), timeout)
 
-    async def set_async(self, key: str, value: str | bytes, timeout: float | None = 5) -> None:
+    async def set_async(self, key: str, value: str | bytes, timeout: float | None = 5) -> bool:
         """Like `set`. A cancelled write may still take effect."""
-        await self._write_async(key, _arguments.data("value", value), timeout)
+        return await self._write_async(key, _arguments.data("value", value), timeout)
 
-    def delete(self, key: str, timeout: float | None = 5) -> None:
+    def delete(self, key: str, timeout: float | None = 5) -> bool:
         """Deletes `key` if it exists, and waits like `set`."""
-        self._write(key, None, timeout)
+        return self._write(key, None, timeout)
 
-    async def delete_async(self, key: str, timeout: float | None = 5) -> None:
+    async def delete_async(self, key: str, timeout: float | None = 5) -> bool:
         """Like `delete`."""
-        await self._write_async(key, None, timeout)
+        return await self._write_async(key, None, timeout)
 
-    def delete_prefix(self, prefix: str, timeout: float | None = 5) -> None:
+    def delete_prefix(self, prefix: str, timeout: float | None = 5) -> bool:
         """Deletes all keys that begin with `prefix` in one step, and waits like `set`.
 
         Raises:
@@ -165,13 +175,15 @@ class Node:
         """
         prefix = _arguments.deleted_prefix(prefix)
         seconds = _arguments.timeout(timeout)
-        wait(self._lifecycle.node().delete_prefix(prefix), seconds, _UNCONFIRMED)
+        return _report(wait(self._lifecycle.node().delete_prefix(prefix), seconds, _UNCONFIRMED))
 
-    async def delete_prefix_async(self, prefix: str, timeout: float | None = 5) -> None:
+    async def delete_prefix_async(self, prefix: str, timeout: float | None = 5) -> bool:
         """Like `delete_prefix`."""
         prefix = _arguments.deleted_prefix(prefix)
         seconds = _arguments.timeout(timeout)
-        await wait_async((await self._lifecycle.node_async()).delete_prefix(prefix), seconds, _UNCONFIRMED)
+        return _report(
+            await wait_async((await self._lifecycle.node_async()).delete_prefix(prefix), seconds, _UNCONFIRMED)
+        )
 
     def watch(
         self, prefix: str = "", callback: Callable[[dict[str, bytes]], object] | None = None
@@ -254,12 +266,12 @@ class Node:
                 wait(node.ready(), _READ_TIMEOUT)
         return read(node, key)
 
-    def _write(self, key: str, value: bytes | None, timeout: float | None) -> None:
+    def _write(self, key: str, value: bytes | None, timeout: float | None) -> bool:
         key = _arguments.text("key", key)
         seconds = _arguments.timeout(timeout)
-        wait(self._lifecycle.node().write(key, value), seconds, _UNCONFIRMED)
+        return _report(wait(self._lifecycle.node().write(key, value), seconds, _UNCONFIRMED))
 
-    async def _write_async(self, key: str, value: bytes | None, timeout: float | None) -> None:
+    async def _write_async(self, key: str, value: bytes | None, timeout: float | None) -> bool:
         key = _arguments.text("key", key)
         seconds = _arguments.timeout(timeout)
-        await wait_async((await self._lifecycle.node_async()).write(key, value), seconds, _UNCONFIRMED)
+        return _report(await wait_async((await self._lifecycle.node_async()).write(key, value), seconds, _UNCONFIRMED))

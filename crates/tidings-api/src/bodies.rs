@@ -420,13 +420,23 @@ pub struct StatusBody {
     pub api_socket: Option<String>,
     pub generation: u64,
     pub live: usize,
+    /// The live Python workers beyond one for each machine, or all of them beside another kind of node. They are also
+    /// counted in `live`.
+    #[serde(default)]
+    pub extra_workers: usize,
     /// The number of live nodes that are suspected. They are also counted in `live`.
     pub silent: usize,
     pub unreachable: usize,
     pub departed: usize,
     /// Whether the node has joined its cluster, and so knows all nodes and their keys.
     pub joined: bool,
-    /// Whether the node's most recent gossip exchanges found no missing updates.
+    /// Whether the node hears from none of the members that it expects.
+    #[serde(default)]
+    pub cut_off: bool,
+    /// Present until the node has the counts of the expiring counters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_counts: bool,
+    /// Whether the node is in contact, and its most recent gossip exchanges found no missing updates.
     pub converged: bool,
     /// A hash of the state that this node holds for all live nodes. Two nodes with equal hashes hold the same
     /// state.
@@ -597,6 +607,9 @@ pub struct ReadyBody {
 pub struct LeaveResponseBody {
     pub name: String,
     pub state: MemberStateBody,
+    /// Present if the node was cut off, so that its departure and its last writes are unconfirmed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
 }
 
 /// An error response in the problem details format of RFC 9457, extended with a suggested fix.
@@ -675,7 +688,7 @@ impl NodeStateBody {
 }
 
 impl StatusBody {
-    /// Builds the body from the node's `status`. `members` supplies the names of unreachable nodes, and `api`
+    /// Builds the body from the node's `status`. `members` has the nodes to report, without extra workers, and `api`
     /// is where the agent serves HTTP.
     pub fn new(
         status: Status,
@@ -688,7 +701,9 @@ impl StatusBody {
     ) -> Self {
         let unreachable_names = members.iter().filter(|member| member.standing == MemberState::Unreachable);
         let unreachable_names: Vec<_> = unreachable_names.map(|member| member.name.to_string()).collect();
-        let reasons = unhealthy_reasons(&status.warnings, status.unreachable, &unreachable_names);
+        let unreachable_count = unreachable_names.len().max(status.unreachable.min(1));
+        let reasons = unhealthy_reasons(&status.warnings, unreachable_count, &unreachable_names);
+        let live_count = members.iter().filter(|member| member.standing == MemberState::Live).count();
         Self {
             name: status.name.to_string(),
             cluster: status.cluster,
@@ -698,10 +713,13 @@ impl StatusBody {
             api_socket: api.unix_socket_url(),
             generation: status.generation.0,
             live: status.live,
+            extra_workers: status.live.saturating_sub(live_count),
             silent: status.silent,
             unreachable: status.unreachable,
             departed: status.departed,
             joined: status.joined,
+            cut_off: false,
+            awaits_counts: false,
             converged: status.converged,
             digest: status.digest,
             rounds: status.rounds,

@@ -7,6 +7,7 @@ pub use crate::planted::{PlantedFault, plant};
 pub use crate::state::cluster::simulation_support::{Interner, PreloadedMembers};
 pub use crate::state::replica::shadow::{Assembly, ShadowReplica};
 pub use crate::state::replica::{ApplyOutcome, Replica};
+pub use crate::types::contact::{ContactState, ExpectedPeer};
 pub use crate::types::death_certificate::DeathCertificate;
 pub use crate::types::delta::{Delta, DeltaSpan, Introduction};
 pub use crate::types::delta_chunk::{ChunkCursor, ChunkRequest, DeltaChunk};
@@ -31,4 +32,10 @@ pub use crate::wire::transfer_section::{TransferRequest, TransferSection};
 #[must_use]
 pub fn is_about_writes(gap: &crate::Gap) -> bool {
     gap.is_about_writes
+}
+
+/// Returns whether a test has planted the fault that makes a node count before its peers have returned the counts.
+#[must_use]
+pub fn skips_takeover_wait() -> bool {
+    planted!(SkipsTakeoverWait)
 }

@@ -276,6 +276,16 @@ mod enabled {
         NeverRestampsImports,
         /// Refuses deletions after a failed save. Violates SK7 (a store can always shrink).
         RefusesDeletionOnFullDisk,
+        /// Forgets members while the node is cut off. Violates rule 1 of the life cycle.
+        ForgetsWhileCutOff,
+        /// Serves a part of the store once its source is removed. Violates rule 2 of the life cycle.
+        ServesPartialStore,
+        /// Keeps a saved store unavailable until the node has joined. Violates rule 3 of the life cycle.
+        SavedStoreWaitsForJoin,
+        /// Lets a node of the same machine confirm a write. Violates rule 4 of the life cycle.
+        OwnMachineConfirms,
+        /// Counts before the peers have returned the counts. Violates rule 5 of the life cycle.
+        SkipsTakeoverWait,
     }
 
     /// Enables `fault` for the current thread, replacing any earlier fault. `None` restores correct

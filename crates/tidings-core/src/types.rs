@@ -4,6 +4,7 @@
 
 pub(crate) mod change_request_policy;
 pub(crate) mod config;
+pub(crate) mod contact;
 pub(crate) mod counter_plausibility;
 pub(crate) mod death_certificate;
 pub(crate) mod delta;

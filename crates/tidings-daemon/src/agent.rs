@@ -259,7 +259,7 @@ async fn run_node_and_servers(
     let routes = http::router(Router::new(), Arc::clone(&state));
     startup_gate.open(routes.clone());
     tokio::spawn(http::state::cluster_join_logging::log_join_progress(Arc::clone(&state)));
-    tokio::spawn(http::state::counter_access::keep_counts(Arc::clone(&state)));
+    state.start_counters();
     let http_server = HttpServerTask::spawn(routes, listeners, connections, Arc::clone(&state));
     let listen_addresses = [("api", state.api_address().tcp_address), ("dns", config.dns_address)];
     tokio::spawn(address_monitor::warn_about_lost_addresses(node.clone(), listen_addresses));

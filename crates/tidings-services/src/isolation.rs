@@ -3,11 +3,15 @@
 //! The failure detector gives up on peers one at a time, and its verdicts look the same whether the peers
 //! failed or the local network did. The order of events tells the two apart: a peer's failure is confirmed if
 //! the local node still heard from another peer afterwards, or if the peer's ports turned out to be closed.
+//!
+//! A node that expects peers on other machines disregards those on its own, which say nothing about its network.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tidings_core::internal::{ExpectedPeer, is_same_machine};
 use tidings_core::{Event, EventKind, Member, MemberState, Moment, NodeId, NodeName, UnresponsiveNodes};
 
 use crate::service_instance::is_responsive;
@@ -36,18 +40,24 @@ const ESTIMATED_LOSS_WINDOW: Duration = Duration::from_secs(30);
 pub struct Isolation {
     /// The lost peers that are unresponsive now, or whose latest updates have yet to arrive.
     pub(crate) lost_peers: BTreeSet<NodeName>,
-    /// The number of peers that fell silent together, including those that the failure detector has not given
-    /// up on yet, and those that are back already.
-    pub(crate) silent_peer_count: usize,
+    /// The number of machines that fell silent together, including those that the failure detector has not given
+    /// up on yet, and those that are back already. In a cluster on one machine, each peer counts.
+    pub(crate) silent_machine_count: usize,
     /// Whether peers seem to be live because their messages arrive, although none of them answers.
     pub(crate) is_unanswered: bool,
-    /// The peers that the local node lost while it heard from no other machine.
-    pub(crate) lost_with_network: BTreeSet<NodeName>,
+    /// The number of members from before the node's restart that it expects, if nobody else answers either.
+    pub missing_count: usize,
+    /// Whether the node has only just woken, so that its peers have had no time to answer.
+    pub(crate) has_just_woken: bool,
 }
 
 /// The order in which the local node heard from its peers and lost them, from which [`Isolation`] follows.
 #[derive(Debug, Default)]
 pub struct ContactHistory {
+    /// The local node's IP address, if the peers at that address do not count.
+    disregarded_ip: Option<IpAddr>,
+    /// The number of machines with a live peer that counts.
+    live_machine_count: usize,
     last_contact: Option<Contact>,
     /// When a peer last showed that it receives this node's messages.
     last_reply_at: Option<Moment>,
@@ -68,7 +78,7 @@ pub struct ContactHistory {
 #[derive(Debug, Clone, Copy)]
 struct Contact {
     at: Moment,
-    live_peer_count: usize,
+    live_machine_count: usize,
     is_while_joining: bool,
     /// The gossip interval.
     interval: Duration,
@@ -91,49 +101,78 @@ struct EndedSilence {
 }
 
 impl ContactHistory {
-    /// Records that a peer has answered the local node. Call this before
-    /// [`record_contact`](Self::record_contact) for the same datagram.
-    pub fn record_reply(&mut self, now: Moment) {
-        self.last_reply_at = Some(now);
-        *self.has_reported_loss.get_mut() = false;
-    }
-
-    /// Records a datagram from the peer `sender`, after which the local node has `live_peer_count` live
-    /// peers. `interval` is the gossip interval.
-    ///
-    /// The datagram ends a silence only within one interval of a [reply](Self::record_reply), because a node
-    /// that receives but cannot send is cut off too.
-    pub fn record_contact(
+    /// Decides which of the `peers` count as contact. Call this whenever they may have changed.
+    pub fn review_peers(
         &mut self,
-        sender: NodeId,
-        live_peer_count: usize,
+        own_ip: IpAddr,
+        peers: impl Iterator<Item = ExpectedPeer> + Clone,
+        misses_other_machine: bool,
         now: Moment,
         interval: Duration,
     ) {
-        self.record_datagram(sender, Contact { at: now, live_peer_count, is_while_joining: false, interval });
-    }
-
-    /// Does the same as [`record_contact`](Self::record_contact) while the local node has not joined its
-    /// cluster. The `sender` need not be a member, because its state may still be on its way.
-    pub fn record_contact_while_joining(
-        &mut self,
-        sender: NodeId,
-        live_peer_count: usize,
-        now: Moment,
-        interval: Duration,
-    ) {
-        // A node that has not had a live peer yet has none to lose.
-        if live_peer_count > 0 || self.last_contact.is_some() {
-            self.record_datagram(
-                sender,
-                Contact { at: now, live_peer_count, is_while_joining: true, interval },
-            );
+        let is_other_machine = |peer: ExpectedPeer| {
+            peer.is_neighbour && !is_same_machine(peer.ip, own_ip) && !self.failed_peers.contains(&peer.id)
+        };
+        let disregarded_ip = (misses_other_machine || peers.clone().any(is_other_machine)).then_some(own_ip);
+        let has_changed = std::mem::replace(&mut self.disregarded_ip, disregarded_ip) != disregarded_ip;
+        if has_changed || self.last_contact.is_none() {
+            let count = self.machine_count(peers.clone());
+            if let Some(contact) = &mut self.last_contact {
+                contact.live_machine_count = count;
+            } else if count > 0 && disregarded_ip.is_some() {
+                // A node that joins a machine which is cut off never hears from the others, so its silence begins here.
+                self.last_contact =
+                    Some(Contact { at: now, live_machine_count: count, is_while_joining: true, interval });
+            }
         }
+        self.live_machine_count = self.machine_count(peers.filter(|peer| peer.is_live));
     }
 
-    fn record_datagram(&mut self, sender: NodeId, contact: Contact) {
-        let Contact { at: now, interval, .. } = contact;
+    /// Returns whether a peer at `ip` counts as contact.
+    #[must_use]
+    pub fn counts(&self, ip: IpAddr) -> bool {
+        self.disregarded_ip.is_none_or(|own_ip| !is_same_machine(ip, own_ip))
+    }
+
+    fn machine_count(&self, peers: impl Iterator<Item = ExpectedPeer>) -> usize {
+        if self.disregarded_ip.is_none() {
+            return peers.count();
+        }
+        BTreeSet::from_iter(peers.filter(|peer| self.counts(peer.ip)).map(|peer| peer.ip.to_canonical()))
+            .len()
+    }
+
+    /// Records a datagram from the peer `sender`, which advertises `ip`. While the node is joining, the sender need not
+    /// be a member, because its state may still be on its way. `interval` is the gossip interval.
+    ///
+    /// The datagram ends a silence only within one interval of a reply, because a node that receives but cannot send is
+    /// cut off too.
+    pub fn record_datagram(
+        &mut self,
+        (sender, ip): (NodeId, IpAddr),
+        is_reply: bool,
+        has_joined: bool,
+        now: Moment,
+        interval: Duration,
+    ) {
         self.failed_peers.remove(&sender);
+        if !self.counts(ip) {
+            return;
+        }
+        if is_reply {
+            self.last_reply_at = Some(now);
+            *self.has_reported_loss.get_mut() = false;
+        }
+        // A node that has not had a live peer yet has none to lose.
+        if !has_joined && self.live_machine_count == 0 && self.last_contact.is_none() {
+            return;
+        }
+        let contact = Contact {
+            at: now,
+            live_machine_count: self.live_machine_count,
+            is_while_joining: !has_joined,
+            interval,
+        };
         self.has_one_way_traffic = self.last_reply_at.is_none_or(|reply_at| now.since(reply_at) > interval);
         if self.has_one_way_traffic {
             return;
@@ -183,6 +222,12 @@ impl ContactHistory {
         }
     }
 
+    /// Returns whether the local node is in a silence or recovers from one. If not, it is not [isolated](Self::isolation).
+    #[must_use]
+    pub fn has_silence(&self, now: Moment, interval: Duration) -> bool {
+        self.contact_before_silence(now, interval).is_some()
+    }
+
     /// Returns which of the `members` the local node has lost in isolation. `interval` is the gossip
     /// interval.
     #[must_use]
@@ -190,31 +235,41 @@ impl ContactHistory {
         &self,
         members: impl IntoIterator<Item = &'a Member>,
         unresponsive: &UnresponsiveNodes,
+        has_just_woken: bool,
         now: Moment,
         interval: Duration,
     ) -> Isolation {
         let Some(began_after) = self.contact_before_silence(now, interval) else {
             return Isolation::default();
         };
-        let mut isolation =
-            Isolation { silent_peer_count: began_after.live_peer_count, ..Isolation::default() };
+        let mut isolation = Isolation { has_just_woken, ..Isolation::default() };
+        // A sleep also hides the peers on this machine.
+        let counts = |peer: &Member| has_just_woken || self.counts(peer.address.ip());
+        // Whether all peers of each machine are known to have failed.
+        let mut failures = BTreeMap::new();
         let is_reply_overdue =
             self.last_reply_at.is_some_and(|reply_at| now.since(reply_at) >= UNANSWERED_INTERVALS * interval);
         let is_unanswered =
             self.has_one_way_traffic && (is_reply_overdue || self.has_reported_loss.load(Ordering::Relaxed));
-        for peer in members.into_iter().filter(|member| is_remaining_peer(member)) {
+        for peer in members.into_iter().filter(|member| is_remaining_peer(member) && counts(member)) {
             let id = peer.name.id();
             if self.convicted_at.get(&id).is_some_and(|convicted_at| *convicted_at < began_after.at) {
                 continue;
             }
-            if self.failed_peers.contains(&id) {
-                isolation.silent_peer_count = isolation.silent_peer_count.saturating_sub(1);
-            } else if !is_responsive(peer, unresponsive) || unresponsive.outdated.contains(&peer.name) {
+            let machine = (peer.address.ip().to_canonical(), self.disregarded_ip.is_none().then_some(id));
+            let has_failed = self.failed_peers.contains(&id);
+            *failures.entry(machine).or_insert(true) &= has_failed;
+            if has_failed {
+                continue;
+            }
+            if !is_responsive(peer, unresponsive) || unresponsive.outdated.contains(&peer.name) {
                 isolation.lost_peers.insert(peer.name.clone());
             } else {
                 isolation.is_unanswered = is_unanswered;
             }
         }
+        let failed_count = failures.into_values().filter(|has_failed| *has_failed).count();
+        isolation.silent_machine_count = began_after.live_machine_count.saturating_sub(failed_count);
         if !isolation.lost_peers.is_empty()
             && self.last_contact.is_some_and(|contact| contact.is_silent_at(now, interval))
         {
@@ -249,12 +304,6 @@ impl ContactHistory {
 }
 
 impl Isolation {
-    /// Adds the isolation `from_other_machines`. Peers on the local machine say nothing about its network.
-    #[must_use]
-    pub fn with_network_isolation(self, from_other_machines: Self) -> Self {
-        Self { lost_with_network: from_other_machines.lost_peers, ..self }
-    }
-
     /// Estimates the isolation from one snapshot, for callers that keep no [`ContactHistory`]. The estimate
     /// begins only when the last peer is unresponsive, ends when the first is back, and knows of no crashes.
     pub(crate) fn estimate<'a>(
@@ -273,7 +322,7 @@ impl Isolation {
             .filter(|peer| recency(peer).saturating_add(ESTIMATED_LOSS_WINDOW) >= latest)
             .map(|peer| peer.name.clone())
             .collect();
-        Self { silent_peer_count: lost_peers.len(), lost_peers, ..Self::default() }
+        Self { silent_machine_count: lost_peers.len(), lost_peers, ..Self::default() }
     }
 }
 

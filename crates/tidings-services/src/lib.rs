@@ -44,7 +44,7 @@ pub use instance_drain::{clear_drained, mark_drained};
 pub use isolation::{ContactHistory, Isolation};
 pub use load_balancer::{BalancingStrategy, ParseStrategyError, Picker};
 pub use lost_health_check::{mark_check_lost, mark_unregistered};
-pub use membership::{LookupState, MemberStatus, Membership};
+pub use membership::{LookupState, MemberStatus, Membership, decide_state};
 pub use node_description::NodeDescription;
 pub use registration::{Health, InvalidRegistration, Registration, load_key};
 pub use rendezvous_ring::{Ring, RingMemberSpec};

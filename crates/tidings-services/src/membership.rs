@@ -12,26 +12,51 @@ use crate::rendezvous_ring::{Ring, node_spec};
 use crate::service_instance::{OwnerStatus, is_responsive, local_ip};
 use crate::zone_routing::CallersPerZone;
 
-/// The number of peers that must fall silent together before the local network is the more likely cause.
-const MIN_SILENT_PEERS_FOR_CUT_OFF: usize = 2;
+/// The number of machines that must fall silent together before the local network is the more likely cause.
+const MIN_SILENT_MACHINES_FOR_CUT_OFF: usize = 2;
 
-/// How far the local node can trust what it knows about the cluster. Every kind of lookup follows this state.
+/// How far the local node can trust what it knows about the cluster. Every feature follows this state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum LookupState {
-    /// The node has not joined its cluster, so it may not know all nodes and instances.
+    /// The node is still looking for its cluster, so it may not know all nodes and instances.
     #[default]
     Starting,
     /// The node is in contact with its cluster, or knows that its peers have crashed or left.
     Normal,
-    /// The node's only remaining peer has fallen silent. The node cannot tell which of the two has lost its
-    /// network. It takes over the peer's keys, because a cluster of two could otherwise never fail over.
+    /// The only other machine has fallen silent. The node cannot tell which of the two has lost its
+    /// network. It takes over that machine's keys, because a cluster of two could otherwise never fail over.
     LastPeerLost,
-    /// Several peers have fallen silent together, and no other was left. They are probably still running, so
+    /// Several machines have fallen silent together, and no other was left. They are probably still running, so
     /// lists and rings keep them.
     CutOff,
     /// The node is leaving its cluster.
     Stopping,
+}
+
+impl LookupState {
+    /// Returns whether the node hears from none of the members that it expects, so that its answers may be out of date.
+    /// A node that has restarted alone is in such a state before it [has joined](Membership::has_joined).
+    #[must_use]
+    pub fn is_cut_off(self) -> bool {
+        matches!(self, Self::LastPeerLost | Self::CutOff)
+    }
+}
+
+/// Decides the state of a node (docs/readiness.md).
+#[must_use]
+pub fn decide_state(is_leaving: bool, has_joined: bool, isolation: &Isolation) -> LookupState {
+    let has_lost_peers = has_joined && (!isolation.lost_peers.is_empty() || isolation.is_unanswered);
+    let silent_count = if has_lost_peers { isolation.silent_machine_count } else { isolation.missing_count };
+    if is_leaving {
+        LookupState::Stopping
+    } else if !has_lost_peers && isolation.missing_count == 0 {
+        if has_joined { LookupState::Normal } else { LookupState::Starting }
+    } else if silent_count >= MIN_SILENT_MACHINES_FOR_CUT_OFF || isolation.has_just_woken {
+        LookupState::CutOff
+    } else {
+        LookupState::LastPeerLost
+    }
 }
 
 /// A snapshot of the nodes that the local node knows, with its [`LookupState`].
@@ -91,25 +116,14 @@ impl Membership {
     ) -> Self {
         let is_leaving =
             members.clone().any(|member| member.is_self && member.standing == MemberState::Departed);
-        let state = if is_leaving {
-            LookupState::Stopping
-        } else if !has_joined {
-            LookupState::Starting
-        } else if isolation.lost_peers.is_empty() && !isolation.is_unanswered {
-            LookupState::Normal
-        } else if isolation.silent_peer_count >= MIN_SILENT_PEERS_FOR_CUT_OFF {
-            LookupState::CutOff
-        } else {
-            LookupState::LastPeerLost
-        };
+        let state = decide_state(is_leaving, has_joined, isolation);
         let displaced = displaced_nodes(members.clone(), unresponsive);
         let local_ip = local_ip(members.clone());
         let mut membership = Self { state, has_joined, ..Self::default() };
         for member in members {
             let description = descriptions.get(&member.name);
             let is_displaced = displaced.contains(&member.name);
-            let is_lost = isolation.lost_peers.contains(&member.name)
-                || isolation.lost_with_network.contains(&member.name);
+            let is_lost = isolation.lost_peers.contains(&member.name);
             let status = MemberStatus {
                 address: member.address,
                 has_left: member.standing == MemberState::Departed,

@@ -78,6 +78,13 @@ pub struct NodeDescription {
     /// saved encryption keys. Releases before 0.2.0 do not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub python: bool,
+    /// Whether the application has declared the node the first of its cluster. Releases before 0.3.0 do not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub founder: bool,
+    /// Whether the node is still publishing counts that it takes over from other nodes. Releases before 0.3.0 do not
+    /// report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takeover: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

@@ -315,7 +315,7 @@ impl Directory {
             Some(service) => self.instances_named(service)?.iter().collect(),
             None => self.services.iter().collect(),
         };
-        let is_partial = matches!(self.membership.state(), LookupState::Starting | LookupState::Stopping);
+        let is_partial = !self.has_joined() || self.membership.state() == LookupState::Stopping;
         // A monitor would conclude from a partial list that the missing instances are gone.
         if is_partial && client_kind == ClientKind::Monitor {
             return Err(LookupError::Unknown);

@@ -74,6 +74,8 @@ pub(crate) const PEER_ADDRESSES_FILE: &str = "peers";
 const MEMBER_NAMES_FILE: &str = "members";
 const DEPARTED_NAMES_FILE: &str = "departed";
 const GONE_SEEDS_FILE: &str = "gone-seeds";
+/// An empty file that stands for a whole store without any shared key.
+pub(crate) const EMPTY_STORE_FILE: &str = "empty-store";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
@@ -137,6 +139,8 @@ pub(crate) struct SavedPeers {
     pub(crate) departed: Vec<NodeName>,
     /// The seed addresses whose nodes have left or were removed.
     pub(crate) gone_seeds: Vec<SocketAddr>,
+    /// Whether this node has agreed with its peers that there are no shared keys.
+    pub(crate) has_empty_store: bool,
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
@@ -203,6 +207,7 @@ impl<S: StateFormat> Disk<S> {
             members: disk.load_node_names(MEMBER_NAMES_FILE, &mut damage),
             departed: disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage),
             gone_seeds: disk.load_addresses(GONE_SEEDS_FILE, &mut damage).map_err(data_dir_error)?,
+            has_empty_store: !disk.files.is_missing(EMPTY_STORE_FILE),
         };
         disk.create_missing_files().map_err(data_dir_error)?;
         Ok((disk, RecoveredState { saved_state: saved, peers, damage }))
@@ -373,6 +378,11 @@ impl<S: StateFormat> Disk<S> {
             self.files.remove(GONE_SEEDS_FILE)?;
         } else {
             self.save_addresses(GONE_SEEDS_FILE, &peers.gone_seeds)?;
+        }
+        if peers.has_empty_store {
+            self.files.write(EMPTY_STORE_FILE, 0, b"")?;
+        } else {
+            self.files.remove(EMPTY_STORE_FILE)?;
         }
         self.save_node_names(MEMBER_NAMES_FILE, &peers.members)?;
         self.save_addresses(PEER_ADDRESSES_FILE, &peers.addresses)

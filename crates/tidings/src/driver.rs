@@ -252,11 +252,17 @@ impl Driver {
         self.stats.expects_other_nodes = expects_others;
         self.stats.gone_seeds = peers.gone_seeds.iter().copied().collect();
         self.may_be_last_member = !peers.gone_seeds.is_empty() && !expects_others;
+        self.stats.life_cycle.remembered_addresses.clone_from(&peers.addresses);
+        if peers.has_empty_store {
+            self.core.load_empty_shared_store(self.clock.now());
+        }
         self.persistence.saved_peers = peers;
         self
     }
 
-    pub(crate) fn with_previous_run(mut self, has_run_before: bool) -> Self {
+    /// A node without saved state that `is_reachable` from other machines may have lost its disk.
+    pub(crate) fn with_previous_run(mut self, has_run_before: bool, is_reachable: bool) -> Self {
+        self.stats.life_cycle.is_searching = !has_run_before && is_reachable;
         self.stats.has_run_before = has_run_before;
         self
     }
@@ -468,6 +474,7 @@ impl Driver {
     /// callers.
     async fn flush_core_output(&mut self) {
         self.check_for_last_member_if_due();
+        self.review_life_cycle_if_due();
         self.update_cluster_founder_flag();
         self.decide_next_change_request();
         self.keyring_manager().apply_peer_descriptions();
@@ -511,8 +518,7 @@ impl Driver {
         // this node is not cut off needs no confirmation.
         let members = self.core.members(now.moment);
         for member in members.iter().filter(|member| member.address == check.address) {
-            self.stats.contact_history.record_closed_ports(member.name.id());
-            self.stats.remote_contact_history.record_closed_ports(member.name.id());
+            self.stats.life_cycle.contact_history.record_closed_ports(member.name.id());
         }
         self.core.handle_ports_closed(now, check);
     }

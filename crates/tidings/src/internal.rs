@@ -3,12 +3,15 @@
 //! Each hook is defined beside its feature. They are free functions, because a method, even that of an extension
 //! trait, would appear in the API reference of its type.
 
+pub use tidings_core::internal::is_same_machine;
+
 pub use crate::diagnostics::node_methods::{state_size_and_limits, status_without_digest, unheard_seeds};
 pub use crate::disk::text::{MalformedText, decode_text};
 pub use crate::disk::{fsync, permissions, saved_node_name, secret_file};
 pub use crate::encryption::installation::has_saved_keys;
 pub use crate::encryption::node_methods::{is_current_key, reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::administration::may_miss_running_member;
+pub use crate::membership::join::found_on_own_machine;
 pub use crate::node::change_watchers::watch_all_events;
 pub use crate::rate_limit::set_rate_limit_head_start;
 pub use crate::services::directory_reader::{DirectoryReader, DirectorySubscription};
@@ -34,7 +37,6 @@ pub mod builder {
 /// Ways to keep the counts of [`ExpiringCounters`](crate::rate_limit::ExpiringCounters) when their nodes are gone.
 pub mod counters {
     pub use crate::rate_limit::counters::merge_saved;
-    pub use crate::rate_limit::counters::standby::{MAX_TAKEOVER_DELAY, has_pages, stand_by};
 }
 
 /// Socket helpers.
@@ -51,7 +53,9 @@ pub mod shared {
     pub use crate::shared::node_methods::saved_map;
     pub use crate::shared::packed_keys::{PackedKeys, import_packed, preview_import};
     pub use crate::shared::scope::SharedScope;
-    pub use crate::shared::scoped_reads::{history, is_overgrown, peek, ready_store, scope_changed};
+    pub use crate::shared::scoped_reads::{
+        has_whole_store, history, is_overgrown, peek, ready_store, scope_changed,
+    };
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;
     pub use crate::shared::writing::{delete_starting_with, effects};

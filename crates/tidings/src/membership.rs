@@ -6,7 +6,7 @@
 //! [`UnresponsiveNodes`] lists the nodes that still count as live although they do not answer.
 
 // Rustdoc lists the groups of methods in this order. The blank lines keep rustfmt from sorting them.
-mod join;
+pub(crate) mod join;
 
 pub(crate) mod administration;
 
@@ -14,6 +14,7 @@ pub(crate) mod join_probes;
 pub(crate) mod join_status;
 mod join_waiters;
 mod last_member;
+pub(crate) mod life_cycle;
 pub(crate) mod live_keys;
 pub(crate) mod live_nodes;
 pub(crate) mod missing_members;

@@ -149,7 +149,8 @@ impl RateLimit {
         }
         // Before it has joined, a node cannot tell whether it is the only one.
         let status = node.inspect_state(|view| view.status_without_digest()).await?;
-        let is_alone = status.joined && status.live + status.unreachable == 1;
+        let has_nobody_to_contact = node.inspect_state(|view| view.has_nobody_to_contact()).await?;
+        let is_alone = (status.joined || has_nobody_to_contact) && status.live + status.unreachable == 1;
         let uptime = node.inspect_state(|view| view.now.moment.since(Moment::default())).await?;
         let last_use_file = if is_alone { node.rate_limits().load_last_use_file(node).await? } else { None };
         let rng_seed = node.next_rng_seed();

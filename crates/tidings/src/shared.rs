@@ -52,6 +52,8 @@ use self::scope::SharedScope;
 use self::scoped_reads::scope_changed;
 use self::watchers::Subscription;
 use self::writing::WriteRequest;
+use crate::disk::EMPTY_STORE_FILE;
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::node::Node;
 
@@ -123,15 +125,15 @@ impl SharedKeys {
     /// # Errors
     /// Fails like [`set`](Self::set) if any key is invalid, or if the keys together do not fit.
     pub async fn set_all(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
-        self.apply(WriteRequest::Set { keys, is_import: false }).await
+        self.apply(WriteRequest::Set { keys, is_restore: false }).await
     }
 
-    /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works if the node waits only because a
-    /// seed is silent, or because the only saved keys are damaged. It ends that wait, and the imported values replace
+    /// Restores keys from a backup. Unlike [`set_all`](Self::set_all), this also works while the node waits for keys
+    /// that no live node has, for example after a lost disk. It ends that wait, and the imported values replace
     /// any that turn up later. Keys that the import does not change keep their writer and time. They are not even written
     /// again unless this node is catching up or a peer is unreachable, so they can lose to a write that has yet to arrive.
     pub async fn import(&self, keys: Vec<(String, Value, u64)>) -> Result<Vec<SharedWrite>, Error> {
-        self.apply(WriteRequest::Set { keys, is_import: true }).await
+        self.apply(WriteRequest::Set { keys, is_restore: true }).await
     }
 
     /// Deletes the shared key `name`, also if the store is full.
@@ -194,10 +196,16 @@ impl SharedKeys {
             let names: BTreeSet<_> = saved.iter().map(SharedEntry::hash).collect();
             // Even an entry that changes nothing tells the node that it has a saved store.
             let news = saved.iter().filter(|entry| !own.covers(entry)).chain(saved.first());
-            Ok::<_, Error>((news.cloned().collect(), names.len()))
+            Ok::<_, Error>((news.cloned().collect(), names.len(), data_dir.join(EMPTY_STORE_FILE).exists()))
         };
-        let (entries, count) = self.run_blocking(read).await??;
-        self.node.run_in_driver(move |driver, now| driver.core.merge_saved_shared(now, entries)).await?;
+        let (entries, count, has_empty_store) = self.run_blocking(read).await??;
+        let merge = move |driver: &mut Driver, now| {
+            driver.core.merge_saved_shared(now, entries);
+            if has_empty_store {
+                driver.core.load_empty_shared_store(now);
+            }
+        };
+        self.node.run_in_driver(merge).await?;
         self.wait_for(|core| (!core.is_merging_shared()).then_some(())).await?;
         Ok(count)
     }
@@ -238,7 +246,7 @@ impl SharedKeys {
     async fn write(&self, name: &str, value: Option<Value>, flags: u64) -> Result<SharedWrite, Error> {
         let request = match value {
             Some(value) => {
-                WriteRequest::Set { keys: vec![(name.to_owned(), value, flags)], is_import: false }
+                WriteRequest::Set { keys: vec![(name.to_owned(), value, flags)], is_restore: false }
             }
             None => WriteRequest::Delete(name.to_owned()),
         };
@@ -293,12 +301,8 @@ impl SharedKeys {
         F: Future<Output = Result<Result<T, SharedError>, Error>>,
     {
         match attempt().await? {
-            Err(
-                SharedError::NotJoined
-                | SharedError::SilentSeeds { .. }
-                | SharedError::NotReady { .. }
-                | SharedError::Overgrown,
-            ) => {}
+            Err(SharedError::NotJoined) => self.node.wait_out_search().await?,
+            Err(SharedError::SilentSeeds { .. } | SharedError::NotReady { .. } | SharedError::Overgrown) => {}
             Err(SharedError::Founding) => {
                 self.snapshots()?
                     .wait_for(|snapshot| snapshot.readiness != Err(SharedError::Founding))
@@ -347,7 +351,8 @@ impl SharedWrite {
         self.record.as_ref()
     }
 
-    /// Waits until another node keeps this write, or a later one of the same key, on its disk if it has one.
+    /// Waits until another node keeps this write, or a later one of the same key, on its disk if it has one. If any node on
+    /// another machine takes part in the shared keys, it has to be such a node.
     ///
     /// That never happens while the node is alone or cut off, so use a timeout. Cancelling does not undo the write.
     /// A deletion without a [record](Self::record) has nothing to confirm, and returns at once.
@@ -360,8 +365,8 @@ impl SharedWrite {
         Ok(())
     }
 
-    /// Waits until this write is [confirmed](Self::confirmed), or until no other live node takes part in the shared
-    /// keys. Returns whether it is confirmed. If not, it may exist only on this node.
+    /// Waits until this write is [confirmed](Self::confirmed), or until no live node could confirm
+    /// it. Returns whether it is confirmed. If not, it may exist only on this node.
     ///
     /// A peer that has crashed or is cut off counts as live for some seconds, so use a timeout.
     pub async fn confirmed_or_alone(&self) -> Result<bool, Error> {

@@ -107,6 +107,7 @@ pub(super) async fn serve(
         gossip_address_settings: None,
     };
     let app_state = Arc::new(AppState::new(node.clone(), event_log, app_config));
+    app_state.start_counters();
     let (shutdown_sender, shutdown_receiver) = oneshot::channel::<()>();
     let connections = ConnectionTracker::new();
     let routes = http::router(Arc::clone(page_state).routes(), Arc::clone(&app_state));

@@ -3,6 +3,7 @@
 pub(crate) mod config;
 mod degraded_node;
 mod durability;
+mod life_cycle;
 mod logs;
 mod planned_restarts;
 mod reconfiguration;

@@ -11,6 +11,9 @@ pub struct CounterBody {
     pub value: u64,
     /// The time until the counter expires.
     pub expires_in_ms: u64,
+    /// Present if the agent is cut off, and so lacks the latest increments of other nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
     /// A likely mistake in the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -22,6 +25,9 @@ pub struct ClearedCounterBody {
     pub key: String,
     /// The counter's value before it was cleared.
     pub previous_value: u64,
+    /// Present if the agent is cut off, and so has cleared only the counts that it knows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cut_off: bool,
     /// A likely mistake in the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

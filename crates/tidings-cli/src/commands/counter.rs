@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use tidings_api::bodies::counters::{ClearedCounterBody, CounterBody};
 use tidings_api::error::{CliError, ExitKind};
-use tidings_api::likely_mistakes::parse_duration_arg;
+use tidings_api::likely_mistakes::{parse_duration_arg, print_warning};
 use tidings_api::text_format::{escape_for_terminal, format_duration};
 
 use crate::client::{ClientArgs, RequestError, percent_encode};
@@ -67,12 +67,21 @@ pub fn run(command: &CounterCommand) -> Result<(), CliError> {
                     0 => format!("{key} was already at 0"),
                     _ => format!("cleared {key}, which was at {previous_value}"),
                 })
-            })
+            })?;
+            if !output::parse_response::<ClearedCounterBody>(&body)?.cut_off {
+                return Ok(());
+            }
+            let error =
+                "this node is cut off from its cluster, so it has cleared only the counts that it knows";
+            Err(CliError::new(ExitKind::TimedOut, error, "repeat the command at another agent"))
         }
     }
 }
 
 fn print_counter(format: OutputFormat, body: &str) -> Result<(), CliError> {
+    if output::parse_response::<CounterBody>(body)?.cut_off {
+        print_warning("possibly stale: this node is cut off from its cluster");
+    }
     output::print_object(format, body, |CounterBody { key, value, expires_in_ms, .. }| {
         if format != OutputFormat::Wide {
             return Ok(value.to_string());

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tidings::internal::check_deleted_prefix;
 use tidings::shared::SharedRecord;
+use tidings_api::bodies::StatusBody;
 use tidings_api::bodies::shared_keys::{
     SharedKeyBody, SharedListBody, SharedPrefixDeletionBody, SharedWriteBody,
 };
@@ -68,8 +69,14 @@ pub enum SharedCommand {
         #[command(flatten)]
         args: PrefixArgs,
     },
-    /// Print shared keys as JSON, for `tidings shared import`. Fails if there is none
-    Export(PrefixArgs),
+    /// Print shared keys as JSON, for `tidings shared import`. Fails if there is none, or if the agent is cut off
+    Export {
+        /// Export even if the agent is cut off, so that the keys may be out of date
+        #[arg(long)]
+        stale: bool,
+        #[command(flatten)]
+        args: PrefixArgs,
+    },
     /// Write all keys of an export in one step, or none of them. Other keys stay, unless you pass --prune
     Import(import::ImportArgs),
 }
@@ -112,7 +119,7 @@ pub fn run(command: SharedCommand) -> Result<(), CliError> {
         }
         SharedCommand::Get { key, client_args } => get(&key, &client_args),
         SharedCommand::List(args) => list(&args),
-        SharedCommand::Export(args) => export(&args),
+        SharedCommand::Export { stale, args } => export(&args, stale),
         SharedCommand::Watch { exec, args } => watch(exec.as_deref(), &args),
         SharedCommand::Import(args) => import::run(&args),
     }
@@ -212,11 +219,17 @@ fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     }
 }
 
-fn export(args: &PrefixArgs) -> Result<(), CliError> {
+fn export(args: &PrefixArgs, allows_stale: bool) -> Result<(), CliError> {
     let (body, list) = args.fetch(TRANSFER_TIMEOUT)?;
     if let Some(reason) = list.unusable_map {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
         return Err(CliError::new(ExitKind::Unavailable, format!("the export may lack keys: {reason}"), fix));
+    }
+    let fetch_status =
+        || output::parse_response::<StatusBody>(&new_client(&args.client_args)?.get("/v1/status")?);
+    if list.warning.is_some() && !allows_stale && fetch_status()?.cut_off {
+        let fix = "export at another agent, remove the machines that are gone for good, or pass --stale";
+        return Err(CliError::new(ExitKind::Unavailable, "the export may be out of date", fix));
     }
     let exit_kind = if list.warning.is_some() { ExitKind::Unavailable } else { ExitKind::Failed };
     if list.never_written {

@@ -30,16 +30,20 @@ pub struct WaitArgs {
     /// Wait until exactly this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
     pub(crate) members: Option<usize>,
-    /// Wait until at least this many nodes are live, including this node
+    /// Wait until at least this many nodes are live, including this node. Python workers count as part of their machine
     #[arg(long, value_name = "NUMBER")]
     pub(crate) at_least: Option<usize>,
-    /// Wait until this node is up to date, meaning that its latest gossip exchanges found no missing updates
+    /// Wait until this node is up to date, meaning that it is in contact, and its latest gossip exchanges found no
+    /// missing updates
     #[arg(long)]
     pub(crate) converged: bool,
+    /// Let --converged also hold on a node that is cut off
+    #[arg(long, requires = "converged")]
+    pub(crate) stale: bool,
     /// Wait until this node has joined its cluster and is ready to serve lookups, as reported by /readyz
     #[arg(long)]
     pub(crate) ready: bool,
-    /// Wait until this node has the cluster's shared keys. Use this on a new node before you stop an old one
+    /// Wait until this node has the cluster's shared keys and counts. Use this on a new node before you stop an old one
     #[arg(long)]
     pub(crate) shared: bool,
     /// Wait until every service instance of this node has passed its health check or is in maintenance, and
@@ -197,11 +201,12 @@ fn evaluate_shared_keys(client: &AgentClient) -> Result<ConditionResult, PollErr
     let shared = status.shared;
     let asked = "shared keys known".to_owned();
     let found = match shared.waiting_for.as_slice() {
+        _ if shared.ready && status.awaits_counts => "counts not known yet".to_owned(),
         _ if shared.ready => asked.clone(),
         [] => "shared keys not known yet".to_owned(),
         nodes => format!("shared keys expected from {}", format_truncated_list(nodes, 5)),
     };
-    Ok(ConditionResult { asked, holds: shared.ready, found })
+    Ok(ConditionResult { asked, holds: shared.ready && !status.awaits_counts, found })
 }
 
 /// Warns of each `--key` that names a shared key, with or without its first segment, which stands for the owner.
@@ -251,17 +256,19 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
             });
         }
         if let Some(min_count) = args.at_least {
+            let count = status.live.saturating_sub(status.extra_workers);
             conditions.push(ConditionResult {
                 asked: format!("at least {min_count} live"),
-                holds: status.live >= min_count,
-                found: describe_live_count(status.live, status.silent),
+                holds: count >= min_count,
+                found: describe_live_count(count, status.silent.min(count)),
             });
         }
         if args.converged {
+            let found = if status.converged { "converged" } else { "not converged" };
             conditions.push(ConditionResult {
                 asked: "converged".to_owned(),
-                holds: status.converged,
-                found: if status.converged { "converged" } else { "not converged" }.to_owned(),
+                holds: status.converged || status.cut_off && args.stale,
+                found: if status.cut_off { "cut off from the cluster" } else { found }.to_owned(),
             });
         }
         // Scripts count the nodes and then look up services, which fails until the agent has its cluster's state.

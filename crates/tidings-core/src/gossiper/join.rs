@@ -12,11 +12,16 @@ use crate::protocol::failure::detection_rules::ISOLATION_TIMEOUT_INTERVALS;
 use crate::protocol::lifecycle::join_progress::{JoinStage, seeds_per_round};
 use crate::protocol::lifecycle::join_tracker::JoinTracker;
 use crate::protocol::lifecycle::name_checker::NameChecker;
+use crate::types::contact::ContactState;
 use crate::types::node_name::NodeId;
 use crate::types::time::Time;
 use crate::wire::message::JoinStatus;
 
 impl Gossiper {
+    pub(crate) fn contact(&self) -> ContactState {
+        self.lifecycle.contact
+    }
+
     pub(crate) fn join_stage(&self) -> JoinStage {
         self.lifecycle.join_stage(&self.cluster, &self.paths.address_book)
     }

@@ -65,7 +65,12 @@ pub enum RemoveError {
 impl Gossiper {
     /// Returns the rules for forgetting nodes.
     pub(super) fn retention_rules(&self) -> RetentionRules<'_> {
-        RetentionRules { config: &self.config, cluster: &self.cluster, detector: &self.detector }
+        RetentionRules {
+            config: &self.config,
+            cluster: &self.cluster,
+            detector: &self.detector,
+            forgets_from: self.lifecycle.forgets_from,
+        }
     }
 
     /// Forgets the node `name` on an operator's command, unless it is live, unknown or this node itself.
@@ -104,6 +109,11 @@ impl Gossiper {
 
     /// Forgets the nodes that have been unreachable or departed for longer than the retention time.
     pub(super) fn forget_expired_nodes(&mut self, now: Time) {
+        // Once contact resumes, this node first has to ask what it has missed.
+        if self.lifecycle.contact.is_cut_off && !planted!(ForgetsWhileCutOff) {
+            self.lifecycle.forgets_from =
+                now.moment + (HEARTBEAT_REQUEST_INTERVALS + 1) * self.config.interval;
+        }
         for id in self.retention_rules().nodes_expiring_within(Duration::ZERO, now.moment) {
             if let Some(certificate) = self.retention_rules().new_death_certificate(id, now.moment) {
                 self.forget_node(now, id, certificate);

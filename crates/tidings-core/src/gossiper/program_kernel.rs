@@ -19,6 +19,7 @@ use crate::state::cluster::Cluster;
 use crate::state::owner::{StateChange, WriteBatch, WriteLimitHeadroom};
 use crate::state::replica::Replica;
 use crate::types::config::Config;
+use crate::types::contact::ContactState;
 use crate::types::key_value::{Key, WriteError};
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
@@ -142,6 +143,10 @@ impl<P: ProgramState> ProgramKernel<'_, P> {
 
     pub(crate) fn join_stage(&self) -> JoinStage {
         self.gossiper.join_stage()
+    }
+
+    pub(crate) fn contact(&self) -> ContactState {
+        self.gossiper.contact()
     }
 
     pub(crate) fn has_rejected_owners(&self) -> bool {

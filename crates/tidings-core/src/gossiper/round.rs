@@ -109,6 +109,9 @@ impl Gossiper {
         for id in partner_ids.into_iter().flatten() {
             self.gossip_with(now, id);
         }
+        if partner_ids[0].is_some_and(|id| self.cluster.is_on_own_machine(id)) {
+            self.probe_other_machine(now);
+        }
         for address in addresses.into_iter().flatten() {
             self.gossip_with_address(now, address, None);
         }
@@ -119,6 +122,18 @@ impl Gossiper {
         self.rejection_tracker().postpone_rejections_during_fetches(now);
         self.probe_lagging_owners(now);
         self.maintain_watches(now);
+    }
+
+    /// Probes a random node on another machine. Only those are contact, so a node that is in contact has to get a reply
+    /// from one in every round.
+    fn probe_other_machine(&mut self, now: Time) {
+        let mut ids =
+            self.paths.address_book.gossip_partners_in_state(&self.cluster, MemberState::Live).to_vec();
+        ids.retain(|&id| !self.cluster.is_on_own_machine(id));
+        if !ids.is_empty() {
+            let id = ids[self.rng.random_below(ids.len())];
+            self.send_probe(now, id, self.config.datagram);
+        }
     }
 
     /// Gossips with the known node `id` in the configured gossip mode (push, pull or push-pull), if its

@@ -49,6 +49,7 @@ use crate::protocol::lifecycle::join_progress::JoinStage;
 use crate::protocol::transfer::reassembly::Reassembly;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::contact::ContactState;
 use crate::types::delta::Delta;
 use crate::types::digest_entry::DigestEntry;
 use crate::types::key_value::{Key, Value};
@@ -120,6 +121,7 @@ struct Circumstances {
     round: u64,
     live_count: usize,
     join_stage: JoinStage,
+    contact: ContactState,
 }
 
 impl Participant {
@@ -226,6 +228,7 @@ impl Participant {
 
     pub(crate) fn forget_node(&mut self, id: NodeId) {
         self.peers.remove(&id);
+        self.readiness.pulled_holders.remove(&id);
         self.order.forget_node(id);
         self.has_stale_survey = true;
     }
@@ -310,6 +313,13 @@ impl Participant {
     fn on_pull_merged(&mut self, pull: CompletedPull, has_changed_store: bool) {
         self.anti_entropy.has_change_to_announce |= has_changed_store;
         self.readiness.has_whole_copy |= pull.is_whole;
+        // Any other node has to keep pulling until its source is ready.
+        if self.readiness.is_holder()
+            && !self.readiness.is_ready()
+            && let Some(source) = self.survey.holders().find(|holder| holder.id == pull.source)
+        {
+            self.readiness.pulled_holders.insert(source.id, source.generation);
+        }
         self.has_news |= self.order.on_pull_merged(&pull);
         self.retain_refusals(|id| id != pull.source);
         if let Some(writes) = pull.receipt {

@@ -17,6 +17,7 @@ use crate::protocol::lifecycle::name_conflict::NameConflictDetector;
 use crate::protocol::peers::address_book::AddressBook;
 use crate::state::cluster::Cluster;
 use crate::types::config::Config;
+use crate::types::contact::ContactState;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
 
@@ -27,6 +28,9 @@ pub(crate) struct Lifecycle {
     pub name_claims: NameClaims,
     pub join_progress: JoinProgress,
     pub leave_state: Option<LeaveState>,
+    pub contact: ContactState,
+    /// The earliest time at which this node forgets an absent node.
+    pub forgets_from: Moment,
 }
 
 impl Lifecycle {
@@ -36,6 +40,8 @@ impl Lifecycle {
             name_claims: NameClaims::default(),
             join_progress: JoinProgress::default(),
             leave_state: None,
+            contact: ContactState::default(),
+            forgets_from: now,
         }
     }
 

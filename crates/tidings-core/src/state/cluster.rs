@@ -37,6 +37,7 @@ use crate::types::death_certificate::{DeathCertificate, DeathCertificates};
 use crate::types::delta::{Delta, DeltaSpan, Introduction};
 use crate::types::digest_entry::DigestEntry;
 use crate::types::digest_summary::Summary;
+use crate::types::machine::is_same_machine;
 use crate::types::node_name::NodeId;
 use crate::types::snapshot::MemberState;
 use crate::types::state_size::StateSize;
@@ -192,6 +193,11 @@ impl Cluster {
     /// version, because the summary (the hash of all digest entries) would not be updated.
     pub(crate) fn endpoint_mut(&mut self, id: NodeId) -> Option<&mut EndpointState> {
         self.endpoints.get_mut(id)
+    }
+
+    pub(crate) fn is_on_own_machine(&self, id: NodeId) -> bool {
+        let own_ip = self.own_endpoint().address().ip();
+        self.endpoint(id).is_some_and(|peer| is_same_machine(peer.address().ip(), own_ip))
     }
 
     /// Returns whether the node `id` is live, unreachable or departed. Returns `None` if the node is unknown

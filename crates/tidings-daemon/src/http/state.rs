@@ -4,7 +4,8 @@
 
 pub(crate) mod cluster_join_logging;
 pub(super) mod cluster_views_cache;
-pub(crate) mod counter_access;
+mod counter_access;
+pub(crate) mod machines;
 pub(super) mod one_way_link_detection;
 pub mod propagation_settings;
 mod publish_refusals;
@@ -43,9 +44,8 @@ pub struct AppState {
     pub(super) remote_check_cache: RemoteCheckCache,
     pub(crate) registry: Arc<ServiceRegistry>,
     pub(crate) catalog: Arc<ServiceCatalog>,
-    /// Empty until the first request for a counter after the node has joined.
+    /// Empty until the node has the counts.
     counters: OnceCell<ExpiringCounters>,
-    joined_at: std::sync::OnceLock<tokio::time::Instant>,
     /// The zone for instances that are registered without one.
     pub(super) default_zone: Option<String>,
     /// The gossip settings, used to estimate how long a write takes to spread.
@@ -130,7 +130,6 @@ impl AppState {
             registry,
             catalog,
             counters: OnceCell::new(),
-            joined_at: std::sync::OnceLock::new(),
             default_zone,
             gossip_timing,
             api_address,

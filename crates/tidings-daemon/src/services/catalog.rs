@@ -172,6 +172,11 @@ impl ServiceCatalog {
         Ok(in_contact_at.is_none())
     }
 
+    /// Returns whether the node was cut off in its latest gossip round. Only the first call waits for the driver.
+    pub(crate) async fn was_cut_off(&self) -> Result<bool, Error> {
+        Ok(self.reader().await?.was_cut_off())
+    }
+
     /// Returns the service directory, unless the agent is starting or stopping. The directory of an agent
     /// that became [ready](Self::is_ready) without joining is incomplete.
     pub(crate) async fn directory_if_ready(&self) -> Result<Arc<Directory>, NotReadyError> {

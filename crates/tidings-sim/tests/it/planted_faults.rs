@@ -32,7 +32,7 @@ impl Drop for PlantedFaultGuard {
 
 /// Asserts that `test` fails once `fault` is planted.
 #[track_caller]
-pub fn assert_fails_with(fault: PlantedFault, test: fn()) {
+pub(crate) fn assert_fails_with(fault: PlantedFault, test: fn()) {
     let _guard = PlantedFaultGuard::new(fault);
     assert!(std::panic::catch_unwind(test).is_err(), "{fault:?} is not found");
 }

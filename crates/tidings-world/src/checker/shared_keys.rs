@@ -183,10 +183,13 @@ fn known_holders(core: &Gossiper) -> impl Iterator<Item = (NodeId, Generation)> 
     core.node_ids().iter().filter_map(|&id| {
         let replica = core.replica(id)?;
         // Unconfirmed first writes may be lost with their node (guarantee 9).
-        let is_provisional =
-            replica.entry(HOLDER_KEY)?.value.as_ref().is_some_and(|mark| mark.starts_with(&[1]));
-        let is_awaited =
-            !is_provisional || core.member_state(id).is_none_or(|state| state == MemberState::Live);
+        let flags = replica.entry(HOLDER_KEY)?.value.as_ref().and_then(|mark| mark.first()).unwrap_or(&0);
+        let (is_provisional, lacks_disk) = (flags & 1 != 0, flags & 2 != 0);
+        let is_awaited = match core.member_state(id) {
+            None | Some(MemberState::Live) => true,
+            Some(MemberState::Unreachable) => !is_provisional,
+            Some(MemberState::Departed) => !is_provisional && !lacks_disk,
+        };
         is_awaited.then(|| (id, replica.generation()))
     })
 }
@@ -220,10 +223,12 @@ impl Simulation {
         for &node in group {
             all_records.merge(Records::of(self.core(node)).iter());
         }
+        let has_partial_store = group.iter().any(|&node| self.core(node).has_partial_shared_store());
         statuses.iter().find_map(|(node, status)| {
             let core = self.core(*node);
-            // Nodes are right to wait for holders that are gone.
-            let must_be_ready = core.has_joined() && (has_holder || known_holders(core).next().is_none());
+            // Nodes are right to wait for holders that are gone, and for the rest of a store whose holders were forgotten.
+            let must_be_ready = core.has_joined()
+                && (has_holder || known_holders(core).next().is_none() && !has_partial_store);
             let problem = if let Some(error) = &status.not_ready {
                 must_be_ready.then(|| error.to_string())?
             } else if let Some(record) = Records::of(core).first_missing(&all_records).filter(|_| has_holder)

@@ -36,7 +36,7 @@ use crate::services::restart_marker;
 use crate::testing::fault_injection::FaultInjector;
 use crate::transport::SingleUseTransport;
 use crate::transport::binding::{bind_sockets, choose_advertised_address};
-use crate::transport::memory_network;
+use crate::transport::memory_network::{self, Network};
 use crate::transport::socket::{self, DatagramSocket, Sockets};
 
 /// The number of commands that can be queued for the driver. Further callers wait for space.
@@ -119,6 +119,10 @@ impl Builder {
         let address = choose_advertised_address(&self.advertise, bound_address)?;
         let is_loopback_only = self.is_loopback_only([bound_address, address]);
         self.require_key(is_loopback_only)?;
+        let is_reachable = self
+            .network
+            .as_ref()
+            .map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes);
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
@@ -172,7 +176,7 @@ impl Builder {
             .with_installation(installation)
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
-            .with_previous_run(has_intact_state)
+            .with_previous_run(has_intact_state, is_reachable)
             .with_own_instances(self.serves_own_instances)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
@@ -360,7 +364,8 @@ impl Builder {
             resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
         if !self.remembers_peers {
-            recovered.peers = SavedPeers::default();
+            recovered.peers =
+                SavedPeers { has_empty_store: recovered.peers.has_empty_store, ..SavedPeers::default() };
         }
         Ok((Some(disk), recovered))
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tidings_core::internal::SimulatorHooks;
 use tidings_core::{ContestedName, Gossiper, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
-use tidings_services::{ContactHistory, NodeDescription};
+use tidings_services::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,6 +24,7 @@ use crate::diagnostics::seed_contacts::SeedContactAttempts;
 use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::error::format_node_names;
+use crate::membership::life_cycle::LifeCycle;
 use crate::readers::watch_queues::WatchQueues;
 use crate::seeds::ResolvedSeeds;
 use crate::services::shared_directory::SharedDirectory;
@@ -63,10 +64,7 @@ pub(crate) struct DriverStats {
     pub(crate) watch_queues: WatchQueues,
     /// The queues of the watches that follow members and service keys as lookups see them.
     pub(crate) lookup_watch_queues: WatchQueues,
-    /// The order of contacts and verdicts, which tells lookups whether this node is cut off.
-    pub(crate) contact_history: ContactHistory,
-    /// The same for the nodes on other machines.
-    pub(crate) remote_contact_history: ContactHistory,
+    pub(crate) life_cycle: LifeCycle,
     /// The number of datagrams and streams that the driver dropped, by reason.
     pub(crate) drop_counts: BTreeMap<&'static str, u64>,
     /// The damaged files that were moved aside at startup.
@@ -237,7 +235,7 @@ impl DriverStateView<'_> {
             digest: String::new(),
             own_state: self.state_size(&[self.core.name().id()]),
             cluster_state: self.state_size(self.core.node_ids()),
-            converged: self.core.is_converged() && self.has_joined(),
+            converged: self.core.is_converged() && self.has_joined() && !self.state().is_cut_off(),
             lag: self.core.lag(self.now.moment),
             joined: self.has_joined(),
             joining: !self.has_joined() && self.core.is_joining(),

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// The files that a node writes in its data directory.
 #[cfg(unix)]
-const NODE_FILES: [&str; 12] = [
+const NODE_FILES: [&str; 13] = [
     "state-0",
     "state-1",
     "journal",
@@ -16,6 +16,7 @@ const NODE_FILES: [&str; 12] = [
     "members",
     "departed",
     "gone-seeds",
+    "empty-store",
     "lock",
     "installation",
     "rate-limits",

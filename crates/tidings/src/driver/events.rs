@@ -27,14 +27,13 @@ impl Driver {
 
     /// Updates the driver's own records with `event`.
     fn record_event(&mut self, event: &Event) {
-        for history in [&mut self.stats.contact_history, &mut self.stats.remote_contact_history] {
-            history.record_event(event, self.clock.now().moment);
-            // A datagram that was still in flight may have cancelled the record of the closed ports.
-            if matches!(event.kind, EventKind::Unreachable { .. })
-                && self.core.crash_evidence(&event.node).is_some()
-            {
-                history.record_closed_ports(event.node.id());
-            }
+        let history = &mut self.stats.life_cycle.contact_history;
+        history.record_event(event, self.clock.now().moment);
+        // A datagram that was still in flight may have cancelled the record of the closed ports.
+        if matches!(event.kind, EventKind::Unreachable { .. })
+            && self.core.crash_evidence(&event.node).is_some()
+        {
+            history.record_closed_ports(event.node.id());
         }
         tracing::debug!(node = %event.node, generation = %event.generation, kind = ?event.kind, "event");
         self.notify_lookup_readers(event);

@@ -421,6 +421,7 @@ impl StateSaver<'_> {
             members,
             departed: just_departed,
             gone_seeds: self.stats.gone_seeds.iter().copied().collect(),
+            has_empty_store: self.core.is_shared_store_known_empty(),
         };
         // The saved addresses are the only way to find the remembered nodes, so they stay until this node has
         // found its cluster, and are not dropped while a member is missing.

@@ -4,7 +4,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::internal::is_same_machine;
 use tidings_core::internal::{Body, MessageParts};
 use tidings_core::{Message, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
 use tokio::time::Instant;
@@ -217,22 +216,13 @@ impl Driver {
         if sender == self.core.name().id() || (has_joined && self.core.member_state(sender).is_none()) {
             return;
         }
-        let [(_, live_count), ..] = self.core.member_counts();
-        let live_peer_count = live_count.saturating_sub(1);
-        let interval = self.core.config().interval;
-        let is_remote = !is_same_machine(from.ip(), self.core.address().ip());
-        let remote_history = is_remote.then_some(&mut self.stats.remote_contact_history);
-        for history in std::iter::once(&mut self.stats.contact_history).chain(remote_history) {
-            // A node in push mode expects no replies, so any datagram has to do.
-            if is_reply || self.core.config().mode == Mode::Push {
-                history.record_reply(now);
-            }
-            if has_joined {
-                history.record_contact(sender, live_peer_count, now, interval);
-            } else {
-                history.record_contact_while_joining(sender, live_peer_count, now, interval);
-            }
-        }
+        let ip = self.core.advertised_ip(sender).unwrap_or(from.ip());
+        // A node in push mode expects no replies, so any datagram has to do.
+        let is_reply = is_reply || self.core.config().mode == Mode::Push;
+        // The message may have changed the members.
+        self.review_life_cycle_if_due();
+        let history = &mut self.stats.life_cycle.contact_history;
+        history.record_datagram((sender, ip), is_reply, has_joined, now, self.core.config().interval);
     }
 }
 

@@ -19,11 +19,11 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         }
         SharedError::SilentSeeds { .. } => {
             "start a node there, or take it out of the seeds and run `tidings reload`; if its keys are lost, restore \
-             them with `tidings shared import`"
+             them with `tidings shared import --restore`"
         }
         SharedError::NotReady { awaited } if awaited.is_empty() => {
-            "try again later, or start a node that has them; if a node's status reports the only copy as damaged, \
-             repair its disk and run `tidings shared import`, or accept the loss as that status says"
+            "try again later, or start a node that has them; if the only copy is damaged or partial, run \
+             `tidings shared import --restore`, or accept a damaged disk's loss as its node's status says"
         }
         SharedError::NotReady { .. } => {
             "try again later, and start those nodes if they are down; if they are gone for good, remove each with \

@@ -5,7 +5,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{NodeName, RemoveError, RemovedNode, Time};
+use tidings_core::internal::is_same_machine;
+use tidings_core::{Member, MemberState, NodeName, RemoveError, RemovedNode, Time};
+use tidings_services::NodeDescription;
 
 use crate::driver::{Command, Driver};
 use crate::error::Error;
@@ -93,19 +95,34 @@ impl Node {
 
 /// Returns whether a missing member may be running, because it had not left.
 pub async fn may_miss_running_member(node: &Node) -> Result<bool, Error> {
-    node.inspect_state(|view| {
-        view.missing_members().iter().any(|name| !view.stats.previously_departed.contains(name))
-    })
-    .await
+    node.inspect_state(|view| view.expected_missing_count() > 0).await
 }
 
 impl Driver {
     /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
     /// node's restart that has not been seen since.
+    /// Removes the unreachable Python workers of the machine with this `address`.
+    fn remove_workers(&mut self, now: Time, address: Option<SocketAddr>) {
+        let Some(address) = address else { return };
+        for Member { name, address: other, standing, .. } in self.core.members(now.moment) {
+            if standing == MemberState::Unreachable
+                && is_same_machine(other.ip(), address.ip())
+                && self
+                    .core
+                    .description_of(&name)
+                    .is_some_and(|value| NodeDescription::from_value(&value).python)
+                && self.core.remove(now, &name).is_ok()
+            {
+                self.on_node_removed(Some(other));
+            }
+        }
+    }
+
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
         let address = self.core.address_and_generation(name).map(|(address, _)| address);
         let result = self.core.remove(now, name);
         if result.is_ok() {
+            self.remove_workers(now, address);
             self.on_node_removed(address);
         }
         if matches!(result, Err(RemoveError::Unknown { .. }))

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::driver::Command;
+use crate::driver::own_description::publish_own_description;
 use crate::error::Error;
 use crate::membership::join_probes::{JoinProbe, JoinProbeReply};
 use crate::net::is_local_ip;
@@ -72,7 +73,7 @@ impl Node {
     ///
     /// The [shared keys](crate::shared) become ready at once, with what the node has saved. A node without saved keys
     /// still waits if its map is damaged, or if it knows of a node that has the keys. If the declaration is wrong, the
-    /// node serves stale or no keys until it meets its cluster.
+    /// node serves stale or no keys until it meets its cluster. Nodes that join it no longer wait for silent seeds either.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
@@ -81,11 +82,11 @@ impl Node {
     /// The change may still take effect if the future is dropped: see [`Node`](Node#cancel-safety).
     pub async fn found(&self) -> Result<(), Error> {
         self.run_in_driver(|driver, now| {
-            driver.core.found(now);
-            driver.end_seed_check();
-            driver.shared_keys.flush(&mut driver.core, &driver.clock);
+            driver.own_description.founder = true;
+            publish_own_description(&mut driver.core, now, &driver.own_description);
         })
-        .await
+        .await?;
+        found_on_own_machine(self).await
     }
 
     /// The maximum number of addresses that one call of [`join`](Self::join) contacts.
@@ -257,4 +258,14 @@ impl Node {
 /// Returns an unpredictable number. Unlike a read of the system's entropy, this has no error to handle.
 fn random_u64() -> u64 {
     RandomState::new().hash_one(())
+}
+
+/// Like [`Node::found`], but without telling the cluster, because each machine does so for its own workers.
+pub async fn found_on_own_machine(node: &Node) -> Result<(), Error> {
+    node.run_in_driver(|driver, now| {
+        driver.core.found(now);
+        driver.end_seed_check();
+        driver.shared_keys.flush(&mut driver.core, &driver.clock);
+    })
+    .await
 }

@@ -72,14 +72,18 @@ impl DriverStateView<'_> {
     /// This is false for a node that remembers other members from before a restart, even if it has no seeds.
     /// Such a node lacks those members' state until it meets them again, or they are all removed.
     pub(crate) fn is_first_node_of_cluster(&self) -> bool {
+        self.stats.is_last_member || !self.stats.life_cycle.is_searching && self.has_nobody_to_contact()
+    }
+
+    /// Returns whether this node knows of no other node, neither from its seeds nor from an earlier run.
+    pub(crate) fn has_nobody_to_contact(&self) -> bool {
         let is_first_node = |seeds: &ResolvedSeeds| {
             !self.stats.expects_other_nodes
                 && self.all_seeds_resolve_to_self(seeds)
                 && !self.may_have_inherited_a_seed(seeds)
         };
-        self.stats.is_last_member
-            || !self.stats.remembers_peers
-                && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
+        !self.stats.remembers_peers
+            && self.stats.seeds.as_ref().is_none_or(|seeds| is_first_node(&seeds.borrow()))
     }
 
     /// Returns whether a seed may be a floating address from another machine, whose cluster has yet to contact it.
@@ -211,7 +215,7 @@ impl DriverStateView<'_> {
         if live_count <= 1 && self.all_seeds_resolve_to_self(&seeds) {
             let warning = "the seeds resolve only to this node's own address: start the other nodes, or \
                            check the DNS records of the seeds";
-            return (!self.has_joined()).then(|| warning.into());
+            return (!self.has_joined() && !self.has_nobody_to_contact()).then(|| warning.into());
         }
         let node_count = u32::try_from(live_count + unreachable_count).unwrap_or(u32::MAX);
         let rounds = if live_count > 1 {

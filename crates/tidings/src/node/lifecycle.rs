@@ -62,7 +62,8 @@ impl Node {
     /// Leaves the cluster gracefully, and stops this node.
     ///
     /// 1. If the node has live service instances, it [drains](Self::drain) them, and waits up to a second
-    ///    until all live nodes know. Meanwhile, it saves its [expiring counters](Self::expiring_counters).
+    ///    until all live nodes know. Meanwhile, it spends up to five seconds on handing over its
+    ///    [expiring counters](Self::expiring_counters).
     /// 2. It withdraws its pending requests, and waits up to 2.5 seconds for its last writes to reach the
     ///    disk.
     /// 3. It announces its departure, and waits until a remaining node confirms it. Without a confirmation,
@@ -96,7 +97,7 @@ impl Node {
             self.drain_all_instances(),
             self.hand_over_shared_keys(),
             self.rate_limits().flush(),
-            ExpiringCounters::save_last_changes(self)
+            ExpiringCounters::hand_over(self)
         );
         self.send_command(Command::Leave).await?;
         self.stopped().await;
@@ -120,7 +121,7 @@ impl Node {
     /// The node may still stop if the future is dropped.
     pub async fn stop_for_restart(&self) -> Result<(), Error> {
         self.rate_limits().flush().await;
-        ExpiringCounters::save_last_changes(self).await;
+        ExpiringCounters::hand_over(self).await;
         self.send_command(Command::StopForRestart).await?;
         self.stopped().await;
         Ok(())

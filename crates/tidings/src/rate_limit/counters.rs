@@ -4,6 +4,7 @@
 //! rules are in docs/protocol/counters.md.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use tidings_core::{Key, Lifetime, MemberState, Moment, NodeId, NodeState, Value, WriteError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 
 use crate::disk::Disk;
 use crate::error::Error;
@@ -22,11 +23,11 @@ use outbox::{MAX_SAVED_PAGES, Outbox, Queue};
 use page::{Page, PartId};
 use parts::Parts;
 
+mod handover;
 mod outbox;
 mod page;
 mod part_count;
 mod parts;
-pub(crate) mod standby;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -34,8 +35,6 @@ mod tests;
 const PREFIX: &str = Key::COUNTERS_PREFIX;
 const RECENT_PREFIX: &str = "_counters/recent/";
 const SAVED_PREFIX: &str = "_counters/saved/";
-/// How long an orderly stop may spend on saving the last changes.
-const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Counters that all nodes add to, and that expire. Created by [`Node::expiring_counters`].
 ///
@@ -85,6 +84,8 @@ struct Shared {
     has_orphaned_parts: Notify,
     /// Held during a save, so that two versions of a page cannot be written in the wrong order.
     save_turn: tokio::sync::Mutex<()>,
+    /// Set once the node has the cluster's counts.
+    whole: OnceCell<()>,
     runtime: NodeRuntime,
 }
 
@@ -95,8 +96,15 @@ struct State {
 }
 
 impl ExpiringCounters {
+    /// Returns the counters of `node` once it has the cluster's counts.
+    pub(crate) async fn get_when_whole(node: &Node) -> Result<Self, Error> {
+        let counters = Self::get_or_start(node).await?;
+        counters.0.whole.get_or_try_init(|| handover::wait_until_whole(&counters.0, node)).await?;
+        Ok(counters)
+    }
+
     /// Returns the counters of `node`. The first call loads the known pages, and starts the background tasks.
-    pub(crate) async fn get_or_start(node: &Node) -> Result<Self, Error> {
+    async fn get_or_start(node: &Node) -> Result<Self, Error> {
         if let Some(counters) = node.started_counters().get() {
             return counters.check_running().map(|()| counters.clone());
         }
@@ -113,6 +121,7 @@ impl ExpiringCounters {
                 has_unsaved_changes: Notify::new(),
                 has_orphaned_parts: Notify::new(),
                 save_turn: tokio::sync::Mutex::new(()),
+                whole: OnceCell::new(),
                 runtime: node.runtime().clone(),
             };
             for state in others {
@@ -179,17 +188,16 @@ impl ExpiringCounters {
         Ok(())
     }
 
-    /// Saves the changes that are still waiting, before `node` stops.
-    pub(crate) async fn save_last_changes(node: &Node) {
+    /// Saves the changes that are still waiting, and hands the counts over to a peer, before `node` stops.
+    pub(crate) async fn hand_over(node: &Node) {
         let Some(counters) = node.started_counters().get().cloned() else { return };
         let handle = node.clone();
-        let save = async move {
-            for queue in [Queue::Changed, Queue::Orphaned] {
-                while let Ok(false) = tasks::save_page(&counters.0, &handle, queue).await {}
-            }
-        };
-        // A failed save must not prevent the node from stopping.
-        let _ = node.runtime().run(async { tokio::time::timeout(FINAL_SAVE_TIMEOUT, save).await }).await;
+        let hand_over = async move { handover::hand_over(&counters.0, &handle).await };
+        // A failure must not prevent the node from stopping.
+        let _ = node
+            .runtime()
+            .run(async { tokio::time::timeout(handover::HANDOVER_TIMEOUT, hand_over).await })
+            .await;
     }
 
     fn check_running(&self) -> Result<(), Error> {
@@ -238,12 +246,24 @@ impl Shared {
         }
     }
 
-    fn lose_publishers(&self, is_lost: impl Fn(NodeId) -> bool) {
-        self.update(|state| {
-            for duty in state.parts.lose_publishers(is_lost) {
+    async fn lose_publishers(&self, is_lost: impl Fn(NodeId) -> bool) {
+        self.scan(|state, slice| {
+            for duty in state.parts.lose_publishers(slice, &is_lost) {
                 state.outbox.assign(duty);
             }
-        });
+        })
+        .await;
+    }
+
+    /// Visits all parts in slices, between which requests get the lock.
+    async fn scan(&self, visit: impl Fn(&mut State, RangeInclusive<PartId>)) {
+        let slices = self.lock().parts.slices();
+        for (index, slice) in slices.into_iter().enumerate() {
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
+            self.update(|state| visit(state, slice));
+        }
     }
 }
 
@@ -281,12 +301,6 @@ impl State {
 
     fn publish(&mut self, ids: &[PartId]) -> Option<(Page, Duration)> {
         self.parts.publish(ids, self.clock.now().moment)
-    }
-
-    /// Removes the expired parts, and returns whether the node has too many counters.
-    fn sweep(&mut self) -> bool {
-        self.prune_outbox();
-        self.parts.sweep(self.clock.now().moment)
     }
 
     fn prune_outbox(&mut self) {

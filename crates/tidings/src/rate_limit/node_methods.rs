@@ -52,12 +52,16 @@ impl Node {
 
     /// Returns the cluster's counters that expire, which suit a limit for each client. See [`ExpiringCounters`].
     ///
+    /// The first call waits until the node has the counts. That is once it has [joined](Self::joined), or has restarted
+    /// and found none of its peers. A node without saved state waits three seconds longer, and until its peers have
+    /// returned the counts of its last run. Call [`found`](Self::found) first if the node has to start alone.
+    ///
     /// # Errors
     /// Returns [`Error::Stopped`] if the node has stopped.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn expiring_counters(&self) -> Result<ExpiringCounters, Error> {
-        ExpiringCounters::get_or_start(self).await
+        ExpiringCounters::get_when_whole(self).await
     }
 }

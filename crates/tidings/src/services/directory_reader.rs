@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidings_core::internal::is_same_machine;
 use tidings_core::{Member, NodeName, NodeState, UnresponsiveNodes, Value};
 use tidings_services::{Directory, Isolation, Label, Membership, NodeDescription};
 use tokio::sync::{oneshot, watch};
@@ -47,6 +46,12 @@ impl DirectoryReader {
             Command::Inspect(Box::new(|view| _ = reply.send(view.current_directory())))
         };
         self.node.upgrade().ok_or(Error::Stopped)?.call_driver(refresh).await
+    }
+
+    /// Returns whether the node was cut off in its latest round, without waiting for the node.
+    #[must_use]
+    pub fn was_cut_off(&self) -> bool {
+        self.shared.was_cut_off()
     }
 
     /// Returns the directory if it needs no refresh.
@@ -118,16 +123,9 @@ impl MembershipInputs {
         view: &DriverStateView<'_>,
         members: impl Iterator<Item = &'a Member> + Clone,
     ) -> Self {
-        let now = view.now.moment;
-        let unresponsive = view.core.unresponsive_nodes(now);
-        let interval = view.core.config().interval;
-        let remote_members =
-            members.clone().filter(|member| !is_same_machine(member.address.ip(), view.core.address().ip()));
-        let from_other_machines =
-            view.stats.remote_contact_history.isolation(remote_members, &unresponsive, now, interval);
-        let from_all = view.stats.contact_history.isolation(members, &unresponsive, now, interval);
+        let unresponsive = view.core.unresponsive_nodes(view.now.moment);
         Self {
-            isolation: from_all.with_network_isolation(from_other_machines),
+            isolation: view.isolation(members, &unresponsive),
             unresponsive,
             encoded_descriptions: view.core.descriptions(),
             has_joined: view.has_joined(),

@@ -36,7 +36,7 @@ pub struct DrainReport {
 /// The topic of the query that confirms that a drain has reached all nodes. The topic needs no subscribers: a
 /// node's response proves that it has received the query, and therefore every earlier write of the querying
 /// node.
-const DRAIN_CONFIRMATION_TOPIC: &str = "tidings/known";
+pub(crate) const DRAIN_CONFIRMATION_TOPIC: &str = "tidings/known";
 /// How long a leaving node waits for the others to confirm that its instances are out of service.
 pub(crate) const DRAIN_ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of nodes that a drain asks for a receipt at once.

@@ -4,6 +4,7 @@
 //! the directory. That is cheap, because a registration is not parsed until a reader looks at its service.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -31,6 +32,7 @@ pub(crate) struct SharedDirectory {
     state: Mutex<State>,
     /// Wakes the task that refreshes the directory while there are subscribers.
     pub(crate) invalidated: Notify,
+    is_cut_off: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -115,6 +117,14 @@ impl PendingChanges {
 impl SharedDirectory {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    pub(crate) fn was_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
     }
 
     /// Invalidates the part of the directory that `event` may affect.

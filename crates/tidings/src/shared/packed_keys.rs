@@ -49,13 +49,15 @@ impl PackedKeys {
     }
 }
 
-/// Like [`import`](SharedKeys::import), but also deletes all other keys under `pruned_prefix`.
+/// Like [`import`](SharedKeys::import), but also deletes all other keys under `pruned_prefix`. Unless it
+/// `is_restore`, it needs a node that is ready.
 pub async fn import_packed(
     shared: &SharedKeys,
     keys: PackedKeys,
     pruned_prefix: Option<String>,
+    is_restore: bool,
 ) -> Result<Vec<SharedWrite>, Error> {
-    shared.apply(WriteRequest::ImportPacked { keys, pruned_prefix }).await
+    shared.apply(WriteRequest::ImportPacked { keys, pruned_prefix, is_restore }).await
 }
 
 /// Returns what [`import_packed`] would write, or fails as it would.
@@ -63,6 +65,7 @@ pub async fn preview_import(
     shared: &SharedKeys,
     keys: PackedKeys,
     pruned_prefix: Option<String>,
+    is_restore: bool,
 ) -> Result<SharedBatch, Error> {
-    shared.preview(WriteRequest::ImportPacked { keys, pruned_prefix }).await
+    shared.preview(WriteRequest::ImportPacked { keys, pruned_prefix, is_restore }).await
 }

@@ -30,3 +30,9 @@ pub async fn history(keys: &SharedKeys) -> Result<SharedHistory, Error> {
 pub fn is_overgrown(keys: &SharedKeys) -> Result<bool, Error> {
     Ok(keys.node.shared_link()?.snapshots.borrow().is_overgrown)
 }
+
+/// Returns whether the node has a store that is whole, or was when it was saved, even if that store is empty.
+pub async fn has_whole_store(shared: &SharedKeys) -> Result<bool, Error> {
+    let is_known_empty = shared.node.inspect_state(|view| view.core.is_shared_store_known_empty()).await?;
+    Ok(is_known_empty || shared.status().await?.is_holder)
+}

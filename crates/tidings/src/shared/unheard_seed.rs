@@ -50,7 +50,10 @@ impl Driver {
         if std::mem::replace(&mut check.reviewed_in, circumstances) == circumstances && !has_news {
             return;
         }
-        if self.core.shared_status().is_some_and(|status| status.is_holder) {
+        if self.core.shared_status().is_some_and(|status| status.is_holder)
+            || awaits_only_seeds
+                && self.core.descriptions().values().any(|value| NodeDescription::from_value(value).founder)
+        {
             return self.end_seed_check();
         }
         let now = self.clock.now();

@@ -14,8 +14,8 @@ use crate::error::Error;
 
 #[derive(Debug)]
 pub(super) enum WriteRequest {
-    Set { keys: Vec<(String, Value, u64)>, is_import: bool },
-    ImportPacked { keys: PackedKeys, pruned_prefix: Option<String> },
+    Set { keys: Vec<(String, Value, u64)>, is_restore: bool },
+    ImportPacked { keys: PackedKeys, pruned_prefix: Option<String>, is_restore: bool },
     Delete(String),
     DeletePrefix(String),
 }
@@ -45,10 +45,12 @@ impl WriteRequest {
     }
 
     fn writer(&self, driver: &Driver, now: Time) -> Result<SharedWriter, SharedError> {
-        if matches!(self, Self::Set { is_import: true, .. } | Self::ImportPacked { .. }) {
-            driver.core.shared_importer(now)
-        } else {
-            driver.core.shared_writer(now)
+        match self {
+            Self::Set { is_restore: true, .. } | Self::ImportPacked { is_restore: true, .. } => {
+                driver.core.shared_restorer(now)
+            }
+            Self::ImportPacked { .. } => driver.core.shared_importer(now),
+            Self::Set { .. } | Self::Delete(_) | Self::DeletePrefix(_) => driver.core.shared_writer(now),
         }
     }
 
@@ -57,8 +59,8 @@ impl WriteRequest {
             Self::Set { keys, .. } => writer.write(
                 keys.iter().map(|(name, value, flags)| (name.as_str(), Some(value.as_bytes()), *flags)),
             ),
-            Self::ImportPacked { keys, pruned_prefix: None } => writer.write(keys.writes()),
-            Self::ImportPacked { keys, pruned_prefix: Some(prefix) } => {
+            Self::ImportPacked { keys, pruned_prefix: None, .. } => writer.write(keys.writes()),
+            Self::ImportPacked { keys, pruned_prefix: Some(prefix), .. } => {
                 writer.replace_prefix(prefix, keys.writes())
             }
             Self::Delete(name) => writer.write([(name.as_str(), None, 0)]),

@@ -151,6 +151,10 @@ impl Network {
         self.lock_topology().partitions.clear();
     }
 
+    pub(crate) fn has_several_nodes(&self) -> bool {
+        self.lock_topology().endpoints.len() > 1
+    }
+
     /// Resolves a seed, which is an IP address or a node name, with or without a port.
     pub(crate) fn resolve_seed(&self, seed: &str) -> SocketAddr {
         let name = seed.rsplit_once(':').map_or(seed, |(name, _)| name);

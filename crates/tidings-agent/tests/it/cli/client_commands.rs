@@ -148,17 +148,20 @@ fn set_accepts_negative_numbers_and_empty_values() {
 #[test]
 fn status_reports_all_documented_fields() {
     let agent = Agent::start("api-1", &["--cluster", "blue"]);
+    agent.run_cli_ok(&["wait", "--shared"]);
     let status = agent.run_cli_json(&["status"]);
     let expected = [
         "api",
         "blocked_streams",
         "cluster",
         "converged",
+        "cut_off",
         "departed",
         "digest",
         "disk",
         "dropped",
         "encrypted",
+        "extra_workers",
         "generation",
         "gossip",
         "joined",

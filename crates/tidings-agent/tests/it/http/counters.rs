@@ -168,7 +168,7 @@ fn a_restart_and_a_stop_save_the_last_changes() {
 }
 
 #[test]
-fn after_a_restart_only_an_agent_that_has_counted_takes_over() {
+fn counts_of_a_removed_agent_reach_a_newcomer_after_a_restart() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
     let [ann_dir, idle_dir] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
     let idle = Agent::start("idle", &["--data-dir", idle_dir]);
@@ -185,7 +185,6 @@ fn after_a_restart_only_an_agent_that_has_counted_takes_over() {
     leave_and_remove(bob, &ann);
     idle.poll_json_until("/v1/members", |members| members[2].is_null());
 
-    assert!(!has_pages(&idle, "idle", ""));
     let newcomer = Agent::start_with_seed("newcomer", &idle, &[]);
     newcomer.wait_for_live_members(3);
     wait_for_value(&newcomer, "bob", 1);

@@ -12,7 +12,7 @@ use crate::harness::{Agent, http_request};
 const PARAMS: &str = "again all answer by=random checks ephemeral force health=failing id=9 key=other live n=1 \
     node=bob owner=bob prefix=other raw reason=other service=other since=1m state=live tag=a=b topic=other \
     ttl=1h wait=1ms zone=west partial passing cas=1 recurse after=0 flags=1 index=0 amount=1 limit=1 unknown=1 \
-    dry_run=1 prune=a search=a separator=a start=a _=1";
+    dry_run=1 restore=1 stale=1 prune=a search=a separator=a start=a _=1";
 /// What `FILTERS` stands for in [`ROUTES`].
 const FILTERS: &str = "health id key live node owner passing prefix service since state tag topic zone";
 
@@ -44,7 +44,7 @@ const ROUTES: &str = "
     PUT /v1/kv/{owner}/{key} | wait ttl ephemeral | ALL
     DELETE /v1/kv/{owner}/{key} | wait | ALL
     GET /v1/shared | prefix index wait limit search separator start | FILTERS after
-    POST /v1/shared | wait dry_run prune | ALL
+    POST /v1/shared | wait dry_run prune restore stale | ALL
     DELETE /v1/shared | wait prefix | ALL
     GET /v1/shared/{key} | after wait raw | node owner key prefix recurse index
     PUT /v1/shared/{key} | wait flags | ALL
@@ -113,7 +113,9 @@ fn every_parameter_is_applied_refused_or_warned_about_on_every_route() {
         }
     }
     let routes = ROUTES.replace("FILTERS", FILTERS).replace(" cas", " cas dry_run");
-    for row in routes.replace(" unknown", " unknown prune search separator start").lines().skip(1) {
+    for row in
+        routes.replace(" unknown", " unknown prune restore stale search separator start").lines().skip(1)
+    {
         let [route, applied, refused] = Vec::from_iter(row.split('|').map(str::trim)).try_into().unwrap();
         assert!(untested.remove(route), "{route}");
         for param in PARAMS.split(' ') {

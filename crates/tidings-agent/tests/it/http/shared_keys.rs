@@ -101,7 +101,7 @@ fn export_restores_binary_values_and_flags_in_another_cluster() {
 }
 
 #[test]
-fn agent_that_is_ready_alone_serves_only_saved_keys() {
+fn agent_with_a_silent_seed_serves_only_saved_keys() {
     let dir = TempDir::new().unwrap();
     let seed = reserve_address().to_string();
     let args = ["--data-dir", dir.path().to_str().unwrap(), "--seed", &seed, "--ready-alone-after", "0s"];
@@ -113,11 +113,8 @@ fn agent_that_is_ready_alone_serves_only_saved_keys() {
     let agent = Agent::start("ann", &args);
     let output = agent.run_cli(&["shared", "get", "color"]);
     assert!(output.stdout == "red" && output.stderr.contains("possibly stale"), "{}", output.stderr);
-    assert_eq!(agent.run_cli(&["wait", "--shared", "--timeout", "0s"]).exit_code, Some(4));
-    let refusal = agent.request("PUT", "/v1/shared/color", b"blue");
+    assert_eq!(agent.request("PUT", "/v1/shared/color?wait=10ms", b"blue").status, 202);
+    let refusal = Agent::start("bob", &args[2..]).request("GET", "/v1/shared", b"");
     assert!(refusal.body.contains("take them out of its seeds"), "{}", refusal.body);
     refusal.assert_problem_json(503, "shared-unknown");
-    Agent::start("bob", &args[2..])
-        .request("GET", "/v1/shared", b"")
-        .assert_problem_json(503, "shared-unknown");
 }

@@ -188,16 +188,15 @@ fn agent_logs_seed_outage_and_recovery() {
 /// A node that is cut off for longer than `forget_after` has forgotten all its unreachable members. It must
 /// still report that its seeds do not respond.
 #[test]
-fn isolated_node_reports_a_problem_after_forgetting_all_peers() {
+fn isolated_node_reports_a_problem_after_the_removal_of_all_peers() {
     let seed = Agent::start("one", &[]);
-    let peer = Agent::start_with_seed("other", &seed, &["--forget-after", "6s"]);
+    let peer = Agent::start_with_seed("other", &seed, &[]);
     peer.wait_for_live_members(2);
     seed.signal("STOP");
-    peer.poll_json_until("/v1/members?all=true", |members| {
-        members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "forgotten"))
-    });
+    peer.wait_for_live_members(1);
+    peer.run_cli_ok(&["remove", "one"]);
     let status =
-        peer.poll_json_until("/v1/status", |status| !format_status_problems(status).contains("unreachable"));
+        peer.poll_json_until("/v1/status", |status| format_status_problems(status).contains("seeds"));
     let reasons = format_status_problems(&status);
     assert!(
         reasons.contains("lost contact with all other nodes, including the seeds: ")

@@ -30,20 +30,30 @@ pub struct ImportArgs {
     /// Write nothing, and print the keys that would be added, changed and deleted
     #[arg(long)]
     dry_run: bool,
+    /// Allow --dry-run on an agent that is cut off, whose keys may be out of date
+    #[arg(long, requires = "dry_run")]
+    stale: bool,
+    /// Restore a backup: this also works while the agent waits for keys that no live node has, and ends that wait
+    #[arg(long)]
+    restore: bool,
     #[command(flatten)]
     write_args: SharedWriteArgs,
 }
 
-pub(super) fn run(ImportArgs { file, prune, dry_run, write_args }: &ImportArgs) -> Result<(), CliError> {
+pub(super) fn run(
+    ImportArgs { file, prune, dry_run, stale, restore, write_args }: &ImportArgs,
+) -> Result<(), CliError> {
     let (keys, ignored) = import_file::read(file, prune.as_deref())?;
     let body = encode(keys);
     let client = write_args.client()?;
     // An agent closes the connection on a large body that it does not want, which would hide the reason. An
     // empty import gets that reason.
-    client.post_bytes("/v1/shared", br#"{"keys": []}"#)?;
     let mut path = format!("/v1/shared?wait={}ms", write_args.wait.as_millis());
+    path.extend(restore.then_some("&restore=true"));
+    client.post_bytes(&path, br#"{"keys": []}"#)?;
     path.extend(prune.as_ref().map(|prefix| format!("&prune={}", percent_encode(prefix))));
     path.extend(dry_run.then_some("&dry_run=true"));
+    path.extend(stale.then_some("&stale=true"));
     let upload_time = Duration::from_secs((body.len() / MIN_UPLOAD_BYTES_PER_SECOND) as u64);
     let timeout = write_args.wait + TRANSFER_TIMEOUT.max(upload_time);
     let response = client.with_timeout(timeout).post_bytes(&path, &body)?;

@@ -9,6 +9,7 @@ use crate::gossiper::Gossiper;
 use crate::gossiper::node_removal::{RemoveError, RemovedNode};
 use crate::protocol::lifecycle::name_claims::ContestedName;
 use crate::protocol::lifecycle::name_conflict::NameConflict;
+use crate::types::contact::{ContactState, ExpectedPeer};
 use crate::types::node_name::{NodeId, NodeName};
 use crate::types::snapshot::{ForgottenNode, Member, MemberState};
 use crate::types::time::{Moment, Time};
@@ -206,6 +207,36 @@ impl Gossiper {
         }
         self.lifecycle.join_progress.is_declared_founder = true;
         self.end_call(now);
+    }
+
+    /// Returns the other nodes that have not left, which is cheaper than listing the [members](Self::members).
+    pub fn expected_peers(&self) -> impl Iterator<Item = ExpectedPeer> + Clone {
+        [MemberState::Live, MemberState::Unreachable].into_iter().flat_map(move |state| {
+            self.cluster.members_in(state).iter().filter_map(move |&id| {
+                Some(ExpectedPeer {
+                    id,
+                    ip: self.cluster.endpoint(id)?.address().ip(),
+                    is_live: state == MemberState::Live,
+                    is_neighbour: self.paths.address_book.can_gossip_with(id),
+                })
+            })
+        })
+    }
+
+    /// Returns the IP address of the known node `id`.
+    #[must_use]
+    pub fn advertised_ip(&self, id: NodeId) -> Option<std::net::IpAddr> {
+        Some(self.cluster.endpoint(id)?.address().ip())
+    }
+
+    /// Takes in what the driver has concluded about this node's contact. A node that is cut off forgets no member, and
+    /// serves its saved shared keys even if it has not joined.
+    pub fn set_contact(&mut self, now: Time, contact: ContactState) {
+        if self.lifecycle.contact != contact {
+            self.begin_call(now);
+            self.lifecycle.contact = contact;
+            self.end_call(now);
+        }
     }
 
     /// Returns whether this node woke from sleep less than `within` ago, and still doubts a peer that counts as live.

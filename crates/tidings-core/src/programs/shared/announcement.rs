@@ -25,12 +25,14 @@ pub(super) struct Announcement {
 pub(super) struct Mark {
     /// Whether the node has only a cluster's first writes, which its peers have yet to confirm.
     pub is_provisional: bool,
+    /// Whether the node's store ends with its process.
+    pub lacks_disk: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Header {
     pub has_disk: bool,
-    /// Whether the node found its saved store damaged, and has no other copy yet.
+    /// Whether the node has only a damaged store or a part of one.
     pub has_lost_map: bool,
     /// Whether the node understands the store's messages. Release 0.2.0 takes a node without this for 0.1.5.
     pub can_pull: bool,
@@ -88,11 +90,12 @@ impl Header {
 
 impl Mark {
     pub(super) fn encode(self) -> Value {
-        [u8::from(self.is_provisional)].into()
+        [u8::from(self.is_provisional) | u8::from(self.lacks_disk) << 1].into()
     }
 
     fn decode(value: &Value) -> Self {
-        Self { is_provisional: value.first().is_some_and(|flags| flags & 1 != 0) }
+        let flags = value.first().copied().unwrap_or_default();
+        Self { is_provisional: flags & 1 != 0, lacks_disk: flags & 2 != 0 }
     }
 }
 

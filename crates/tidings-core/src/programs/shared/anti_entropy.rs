@@ -1,5 +1,7 @@
 //! Sends digests, and runs the pulls that they cause, one at a time (SK6).
 
+use std::collections::BTreeMap;
+
 use super::claims::{Claims, MAX_UNCLAIMED_LEN};
 use super::draft::Draft;
 use super::merges::{CompletedPull, Merges};
@@ -10,6 +12,7 @@ use crate::protocol::transfer::store_link::StoreLink;
 use crate::types::node_name::NodeId;
 use crate::types::shared::store::SharedStore;
 use crate::types::time::Moment;
+use crate::types::version::Generation;
 use crate::wire::store_message::StoreBody;
 
 /// The gossip rounds between two digests of an idle node.
@@ -108,13 +111,22 @@ impl AntiEntropy {
     }
 
     /// Queues a source for a node that is not ready, unless one is queued. Its own machine comes first.
-    pub(super) fn seek_whole_store(&mut self, link: &mut StoreLink<'_>, contacts: &[Peer], digest: u64) {
+    pub(super) fn seek_whole_store(
+        &mut self,
+        link: &mut StoreLink<'_>,
+        contacts: &[Peer],
+        digest: u64,
+        pulled: &BTreeMap<NodeId, Generation>,
+    ) {
         if !self.sources.is_empty() || self.pull_paused_until.is_some() {
             return;
         }
         let mut sources = ready_holders(contacts);
         if sources.is_empty() {
-            let differs = |peer: &&Peer| peer.header.digest.is_some_and(|other| other != digest);
+            let differs = |peer: &&Peer| {
+                peer.header.digest.is_some_and(|other| other != digest)
+                    && pulled.get(&peer.id) != Some(&peer.generation)
+            };
             sources.extend(contacts.iter().filter(differs).map(|peer| peer.id));
         }
         if sources.iter().any(|&source| link.is_local(source)) {

@@ -183,15 +183,15 @@ impl Confirmations {
     }
 
     /// Pushes new writes, and asks for a receipt of the whole store if one is overdue.
-    pub(super) fn send(
+    pub(super) fn send<'a>(
         &mut self,
         link: &mut StoreLink<'_>,
-        contacts: &[Peer],
+        peers: impl Iterator<Item = &'a Peer> + Clone,
         digest: u64,
         is_being_pulled: bool,
     ) {
         let Some(last) = self.last_unconfirmed() else { return };
-        let confirmers = contacts.iter().filter(|peer| peer.header.can_confirm()).map(|peer| peer.id);
+        let confirmers = peers.filter(|peer| peer.header.can_confirm()).map(|peer| peer.id);
         let mut targets: Vec<_> = confirmers.clone().take(CONFIRMER_COUNT).collect();
         let Some(&best) = targets.first() else { return self.restart_reminders() };
         self.push(link, &targets);

@@ -51,6 +51,10 @@ pub(super) struct Draft {
 }
 
 impl Draft {
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
     /// Returns the parts of `bucket`, if they add up to `digest`.
     pub(super) fn matching(&self, bucket: Bucket, digest: u64) -> Option<&[Part]> {
         let parts = self.within(bucket);

@@ -54,6 +54,30 @@ impl Gossiper {
         });
     }
 
+    /// Tells this node that an earlier run, or another node of its machine, has
+    /// [known the store to be empty](Self::is_shared_store_known_empty). That counts like a saved store.
+    pub fn load_empty_shared_store(&mut self, now: Time) {
+        self.run_program::<SharedState, _>(now, |kernel| {
+            if let Some(participant) = kernel.context().state {
+                participant.readiness.is_known_empty = true;
+                participant.reviewed_in = None;
+            }
+        });
+    }
+
+    /// Returns whether this node has agreed with a peer that no shared key exists, and has not heard of one since. The
+    /// driver saves this, because an empty store has no files.
+    #[must_use]
+    pub fn is_shared_store_known_empty(&self) -> bool {
+        self.shared_state().is_some_and(|participant| participant.readiness.is_known_empty)
+    }
+
+    /// Returns whether this node has only a damaged store or a part of one, and so waits for a copy or a restore.
+    #[must_use]
+    pub fn has_partial_shared_store(&self) -> bool {
+        self.shared_state().is_some_and(|participant| participant.readiness.has_lost_map())
+    }
+
     /// Returns whether entries have arrived that are not in the store yet.
     #[must_use]
     pub fn is_merging_shared(&self) -> bool {
@@ -157,7 +181,7 @@ impl Gossiper {
             missing_copies: wanted_count.saturating_sub(keepers.len()),
             keepers: self.names_of(keepers),
             has_peers: participant.peers.values().any(|peer| peer.header.is_some()),
-            has_live_peers: !survey.live.is_empty(),
+            has_live_peers: survey.live.iter().any(|peer| participant.survey.is_second_copy(peer)),
             unconfirmed_writes: participant.unconfirmed_count(),
             size: to_size(usage),
             limit: to_size(StoreUsage::LIMIT),

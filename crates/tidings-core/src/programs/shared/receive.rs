@@ -32,6 +32,7 @@ impl Participant {
             StoreBody::Digest { digest, wants_response, unconfirmed } => {
                 self.on_digest(link, peer, digest, wants_response, unconfirmed);
             }
+            StoreBody::Receipt(_) if self.survey.needs_other_machine && link.is_local(peer) => {}
             StoreBody::Receipt(writes) => {
                 let has_confirmed = self.confirmations.on_receipt(writes);
                 self.on_confirmed(has_confirmed);

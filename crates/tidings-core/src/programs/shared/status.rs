@@ -22,7 +22,8 @@ pub struct SharedStatus {
     pub missing_copies: usize,
     /// Whether another node that has not departed takes part. If none does, no write can be confirmed.
     pub has_peers: bool,
-    /// Whether a live node other than this one takes part. Unlike `has_peers`, this does not count crashed nodes.
+    /// Whether a live node could confirm a write. Unlike `has_peers`, this does not count crashed nodes, nor those on
+    /// this node's machine if another machine takes part.
     pub has_live_peers: bool,
     /// The number of this node's writes that are not confirmed, but at most one for each name.
     pub unconfirmed_writes: usize,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::announcement::{HEADER_KEY, Mark, published_value, role_entry};
+use super::announcement::{Announcement, HEADER_KEY, Mark, published_value, role_entry};
 use super::readiness::Evidence;
 use super::survey::Survey;
 use super::{Circumstances, Participant, SharedState};
@@ -12,6 +12,7 @@ use crate::protocol::transfer::store_link::StoreLink;
 use crate::state::owner::WriteBatch;
 use crate::state::replica::Replica;
 use crate::types::key_value::Key;
+use crate::types::node_name::NodeId;
 use crate::types::shared::record::SharedRecord;
 use crate::types::snapshot::MemberState;
 use crate::types::time::Moment;
@@ -24,16 +25,18 @@ impl ProgramKernel<'_, SharedState> {
     pub(crate) fn advance_shared_keys(&mut self) {
         let now = self.now;
         let join_stage = self.join_stage();
+        let contact = self.contact();
         let ProgramContext { cluster, state: Some(participant), .. } = self.context() else { return };
         participant.merge_small(now);
         let round = cluster.round();
-        let circumstances = Circumstances { round, live_count: cluster.live_members().len(), join_stage };
+        let circumstances =
+            Circumstances { round, live_count: cluster.live_members().len(), join_stage, contact };
         if participant.needs_review(circumstances, now.moment) {
             participant.reviewed_in = Some(circumstances);
             let is_new_round = std::mem::replace(&mut participant.round, round) != round;
             let has_rejected_owners = !participant.readiness.is_holder() && self.has_rejected_owners();
             let review = |participant: &mut Participant, link: &mut StoreLink<'_>| {
-                participant.review(link, join_stage, has_rejected_owners, is_new_round);
+                participant.review(link, circumstances, has_rejected_owners, is_new_round);
             };
             self.with_store_link(review);
             self.publish_role();
@@ -118,18 +121,23 @@ impl Participant {
     fn review(
         &mut self,
         link: &mut StoreLink<'_>,
-        join_stage: JoinStage,
+        Circumstances { join_stage, contact, .. }: Circumstances,
         has_rejected_owners: bool,
         is_new_round: bool,
     ) {
         let StoreLink { now, config, .. } = *link;
         self.has_news |= self.saves.check_for_hang(now);
         self.has_news |= self.readiness.founder_waits_until.take_if(|until| *until <= now).is_some();
-        self.survey_peers(link);
+        self.survey_peers(link, contact.misses_other_machine);
         // Entries that are still being merged may be the ones that make the store whole.
         if self.merges.is_idle() {
             let was_ready_holder = self.readiness.is_ready_holder();
-            let evidence = Evidence { join_stage, may_miss_holder: has_rejected_owners };
+            let evidence = Evidence {
+                join_stage,
+                may_miss_holder: has_rejected_owners,
+                is_cut_off: contact.is_cut_off,
+                has_draft: self.anti_entropy.is_catching_up() || !self.anti_entropy.draft.is_empty(),
+            };
             self.has_news |= self.readiness.review(&self.survey, &self.store, evidence);
             self.anti_entropy.has_change_to_announce |= !was_ready_holder && self.readiness.is_ready_holder();
         }
@@ -148,13 +156,22 @@ impl Participant {
         }
     }
 
-    fn survey_peers(&mut self, link: &StoreLink<'_>) {
+    fn survey_peers(&mut self, link: &StoreLink<'_>, misses_other_machine: bool) {
         let previous_count = self.survey.live.len();
+        let needed_other_machine = self.survey.needs_other_machine;
         self.survey = Survey::new(link.cluster, &self.peers);
         self.survey.restrict_to_neighbours(|id| link.routes.address_book.can_gossip_with(id));
+        let is_other_machine = |(&id, peer): (&NodeId, &Announcement)| {
+            peer.header.is_some_and(|header| header.can_pull)
+                && !link.is_local(id)
+                && link.routes.address_book.can_gossip_with(id)
+        };
+        self.survey.needs_other_machine = (misses_other_machine || self.peers.iter().any(is_other_machine))
+            && !planted!(OwnMachineConfirms);
         self.contacts = self.survey.contacts();
         self.has_stale_survey = false;
-        self.has_news |= self.survey.live.len() != previous_count;
+        self.has_news |= self.survey.live.len() != previous_count
+            || self.survey.needs_other_machine != needed_other_machine;
         if self.survey.live.len() > previous_count {
             self.unsettled_at = link.now;
             self.anti_entropy.hasten_digest();
@@ -168,7 +185,8 @@ impl Participant {
             self.abandon_pull(link);
         }
         let digest = self.store.digest();
-        self.confirmations.send(link, &self.contacts, digest, self.server.is_serving());
+        let confirmers = self.contacts.iter().filter(|peer| self.survey.is_second_copy(peer));
+        self.confirmations.send(link, confirmers, digest, self.server.is_serving());
         let is_ready_holder = self.readiness.is_ready_holder();
         let is_idle = self.merges.is_idle() && self.anti_entropy.pull.is_none();
         self.anti_entropy.claims.maintain(link, &self.contacts, is_idle.then_some(digest));
@@ -188,7 +206,12 @@ impl Participant {
                 && join_stage != JoinStage::Joining
                 && (self.readiness.is_holder() || self.survey.holders().next().is_some())
             {
-                self.anti_entropy.seek_whole_store(link, &self.contacts, digest);
+                self.anti_entropy.seek_whole_store(
+                    link,
+                    &self.contacts,
+                    digest,
+                    &self.readiness.pulled_holders,
+                );
                 self.anti_entropy.start_pull(link, &self.store);
             }
         }
@@ -216,7 +239,7 @@ impl Participant {
     fn role_write(&self, own: &Replica, now: Moment) -> WriteBatch {
         let entries = [
             (HEADER_KEY, Some(self.header().encode())),
-            (Key::SHARED_HOLDER_KEY, self.readiness.mark().map(Mark::encode)),
+            (Key::SHARED_HOLDER_KEY, self.readiness.mark(self.saves.has_disk).map(Mark::encode)),
         ];
         let changed = entries.into_iter().filter(|(key, value)| published_value(own, key) != value.as_ref());
         changed.map(|(key, value)| role_entry(key, value, now)).collect()

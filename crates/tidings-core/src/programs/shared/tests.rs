@@ -9,7 +9,7 @@ use crate::types::shared::tree::Bucket;
 use crate::wire::message::Body;
 use crate::wire::store_message::{PageRequest, StoreBody, StoreMessage};
 use crate::wire::transfer_section::TransferSection;
-use crate::{Gossiper, Identity, MessageSource, NodeName, SharedError, Transmit, WallClock};
+use crate::{Generation, Gossiper, Identity, MessageSource, NodeName, SharedError, Transmit, WallClock};
 
 const NOW: Time = Time { moment: Moment::from_micros(0), wall: WallClock(1_800_000_000_000) };
 
@@ -45,8 +45,15 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
         header: Header { has_lost_map: false, ..header },
         is_holder: true,
         is_neighbour: true,
+        is_on_own_machine: false,
+        generation: Generation(1),
     };
-    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false };
+    let evidence = Evidence {
+        join_stage: JoinStage::Synced,
+        may_miss_holder: false,
+        is_cut_off: false,
+        has_draft: false,
+    };
     let part = SharedStore::from_iter(numbered(1));
     for (live, store, has_whole_copy, is_ready) in [
         (vec![], SharedStore::default(), false, true),
@@ -54,7 +61,7 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
         (vec![holder], part, true, true),
     ] {
         readiness.has_whole_copy = has_whole_copy;
-        readiness.review(&Survey { live, absent_holders: Vec::new() }, &store, evidence);
+        readiness.review(&Survey { live, ..Survey::default() }, &store, evidence);
         assert_eq!(readiness.is_ready(), is_ready);
     }
 }
@@ -63,11 +70,23 @@ fn empty_node_is_ready_only_without_holders_or_with_a_whole_copy() {
 fn holder_of_0_1_5_is_awaited_but_neither_asked_nor_counted_as_a_copy() {
     // The flags of an available keeper with a disk.
     let header = Header::decode(&[1 | 2 | 4].into()).unwrap();
-    let peer = Peer { id: NodeId(1), header, is_holder: true, is_neighbour: true };
-    let survey = Survey { live: vec![peer], absent_holders: Vec::new() };
+    let peer = Peer {
+        id: NodeId(1),
+        header,
+        is_holder: true,
+        is_neighbour: true,
+        is_on_own_machine: false,
+        generation: Generation(1),
+    };
+    let survey = Survey { live: vec![peer], ..Survey::default() };
     assert!(survey.contacts().is_empty() && !header.can_confirm());
     assert_eq!(survey.awaited_nodes(), [peer.id]);
-    let evidence = Evidence { join_stage: JoinStage::Synced, may_miss_holder: false };
+    let evidence = Evidence {
+        join_stage: JoinStage::Synced,
+        may_miss_holder: false,
+        is_cut_off: false,
+        has_draft: false,
+    };
     for store in [SharedStore::default(), SharedStore::from_iter(numbered(1))] {
         let mut readiness = Readiness::new(!store.is_empty(), false, NOW.moment);
         readiness.review(&survey, &store, evidence);

@@ -3,7 +3,7 @@
 use super::{Participant, SharedState, SharedWriteId, SharedWriteState};
 use crate::gossiper::Gossiper;
 use crate::state::cluster::Cluster;
-use crate::types::shared::batch::{SharedBatch, SharedWriter};
+use crate::types::shared::batch::{SharedBatch, SharedWriter, WriteKind};
 use crate::types::shared::error::SharedError;
 use crate::types::shared::record::SharedRecord;
 use crate::types::shared::store::{SharedStore, StoreUsage};
@@ -38,36 +38,44 @@ impl Gossiper {
     /// # Errors
     /// Fails unless this node is [ready](Self::check_shared_ready).
     pub fn shared_writer(&self, now: Time) -> Result<SharedWriter, SharedError> {
-        self.new_shared_writer(now, false)
+        self.new_shared_writer(now, WriteKind::Plain)
     }
 
-    /// Returns a writer that restores keys from a backup. Unlike [`shared_writer`](Self::shared_writer), this also
-    /// works if the node waits only because a seed is silent, or because the only saved store is damaged. Its batch
-    /// ends that wait. Keys that the batch does not change keep their writer and time, and also their stamp unless
-    /// this node may lack a write.
+    /// Returns a writer for an import. Keys that its batch does not change keep their writer and time, and also their
+    /// stamp unless this node may lack a write.
+    ///
+    /// # Errors
+    /// Fails unless this node is [ready](Self::check_shared_ready).
+    pub fn shared_importer(&self, now: Time) -> Result<SharedWriter, SharedError> {
+        self.new_shared_writer(now, WriteKind::Import)
+    }
+
+    /// Returns a writer that restores a backup. Unlike an [import](Self::shared_importer), this also works while the
+    /// node waits for keys that no live node has. Its batch ends that wait.
     ///
     /// # Errors
     /// Fails if this node is not ready for another reason.
-    pub fn shared_importer(&self, now: Time) -> Result<SharedWriter, SharedError> {
-        self.new_shared_writer(now, true)
+    pub fn shared_restorer(&self, now: Time) -> Result<SharedWriter, SharedError> {
+        self.new_shared_writer(now, WriteKind::Restore)
     }
 
-    fn new_shared_writer(&self, now: Time, is_import: bool) -> Result<SharedWriter, SharedError> {
-        let participant = self.writable_participant(is_import)?;
+    fn new_shared_writer(&self, now: Time, kind: WriteKind) -> Result<SharedWriter, SharedError> {
+        let participant = self.writable_participant(kind)?;
         Ok(SharedWriter {
             store: participant.store.clone(),
             pending: participant.pending_writes().map(|write| write.batch.clone()).collect(),
             name: self.name().clone(),
             now: now.wall,
-            is_import,
-            is_current: is_import
-                && (participant.is_current(self.cluster()) || planted!(NeverRestampsImports)),
+            kind,
+            is_current: kind != WriteKind::Plain
+                && (participant.is_current(self.cluster()) && !self.contact().is_cut_off
+                    || planted!(NeverRestampsImports)),
         })
     }
 
-    fn writable_participant(&self, is_import: bool) -> Result<&Participant, SharedError> {
+    fn writable_participant(&self, kind: WriteKind) -> Result<&Participant, SharedError> {
         let participant = self.shared_state().ok_or(SharedError::Disabled)?;
-        if !is_import || participant.readiness.doubt.is_none() {
+        if kind != WriteKind::Restore || !participant.readiness.may_restore {
             self.check_shared_ready()?;
         }
         Ok(participant)
@@ -93,7 +101,7 @@ impl Gossiper {
     /// Fails as [`submit_shared`](Self::submit_shared) would for those reasons.
     pub fn check_shared_batch(&self, batch: &SharedBatch) -> Result<(), SharedError> {
         const LIMIT: StoreUsage = StoreUsage::LIMIT;
-        let participant = self.writable_participant(batch.is_import)?;
+        let participant = self.writable_participant(batch.kind)?;
         let pending = participant.pending_writes().map(|write| write.batch.growth);
         let usage = pending.fold(participant.store.usage(), StoreUsage::plus);
         if !usage.has_room_for(StoreUsage { names: 0, ..batch.growth }, LIMIT) {

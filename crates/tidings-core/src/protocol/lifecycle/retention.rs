@@ -19,6 +19,7 @@ pub(crate) struct RetentionRules<'a> {
     pub config: &'a Config,
     pub cluster: &'a Cluster,
     pub detector: &'a DetectorState,
+    pub forgets_from: Moment,
 }
 
 impl RetentionRules<'_> {
@@ -35,7 +36,7 @@ impl RetentionRules<'_> {
     pub(crate) fn time_until_forgotten(&self, id: NodeId, now: Moment) -> Option<Duration> {
         self.cluster.member_state(id).filter(|state| *state != MemberState::Live)?;
         let absence = now.since(self.detector.absent_since(self.cluster, id)?);
-        Some(self.config.effective_forget_after().saturating_sub(absence))
+        Some(self.config.effective_forget_after().saturating_sub(absence).max(self.forgets_from.since(now)))
     }
 
     /// Returns how long a death certificate lasts. This is long enough for peers with stale state to forget

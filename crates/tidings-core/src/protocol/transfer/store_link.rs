@@ -11,7 +11,6 @@ use crate::protocol::transfer::tcp_streams::Streams;
 use crate::state::cluster::Cluster;
 use crate::state::outbox::{self, Outbox};
 use crate::types::config::Config;
-use crate::types::machine::is_same_machine;
 use crate::types::node_name::NodeId;
 use crate::types::rng::Rng;
 use crate::types::time::Moment;
@@ -56,8 +55,7 @@ impl StoreLink<'_> {
 
     /// Returns whether `peer` runs on this node's machine.
     pub(crate) fn is_local(&self, peer: NodeId) -> bool {
-        let own_ip = self.cluster.own_endpoint().address().ip();
-        self.cluster.endpoint(peer).is_some_and(|peer| is_same_machine(peer.address().ip(), own_ip))
+        self.cluster.is_on_own_machine(peer)
     }
 
     /// Returns how many bytes of a page or a push fit into one datagram on the path to `peer`.

@@ -27,8 +27,17 @@ pub struct SharedBatch {
     pub(crate) encoded_len: usize,
     /// Whether the request is too large for an offer, counting the earlier records that it relies on.
     pub(crate) is_large: bool,
-    /// Whether the batch restores a backup, which also works on some nodes that are not ready.
-    pub(crate) is_import: bool,
+    pub(crate) kind: WriteKind,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    #[default]
+    Plain,
+    /// Leaves unchanged keys alone.
+    Import,
+    /// An import that also works on some nodes that are not ready.
+    Restore,
 }
 
 /// What a write does to its key, as far as the writer knows.
@@ -89,7 +98,7 @@ pub struct SharedWriter {
     pub(crate) pending: Vec<SharedBatch>,
     pub(crate) name: NodeName,
     pub(crate) now: WallClock,
-    pub(crate) is_import: bool,
+    pub(crate) kind: WriteKind,
     /// Whether the node has no reason to think that it lacks a write, which an unchanged key would have to beat.
     pub(crate) is_current: bool,
 }
@@ -137,7 +146,7 @@ impl SharedWriter {
     }
 
     fn build(&self, writes: Writes<'_>, pruned_prefix: Option<&str>) -> SharedBatch {
-        let mut batch = SharedBatch { is_import: self.is_import, ..SharedBatch::default() };
+        let mut batch = SharedBatch { kind: self.kind, ..SharedBatch::default() };
         let mut entries = Vec::new();
         let mut effects = Vec::new();
         // The request leaves these alone, but is whole only together with them. They begin with the earlier deletions.
@@ -162,7 +171,9 @@ impl SharedWriter {
                 }
                 (Some(_), Some(_)) => SharedEffect::Changed,
             };
-            let record = match existing.filter(|_| self.is_import && effect == SharedEffect::Unchanged) {
+            let record = match existing
+                .filter(|_| self.kind != WriteKind::Plain && effect == SharedEffect::Unchanged)
+            {
                 // A pending record may still be dropped.
                 Some(record) if self.is_current && self.store.record(name) == Some(record) => {
                     effects.push((record.clone(), effect));
@@ -224,19 +235,19 @@ mod tests {
 
     #[test]
     fn import_at_a_lagging_node_keeps_its_writer_and_beats_an_older_concurrent_write() {
-        let writer = |name, store: &SharedStore, now, is_import| SharedWriter {
+        let writer = |name, store: &SharedStore, now, kind| SharedWriter {
             store: store.clone(),
             pending: Vec::new(),
             name: NodeName::new(name).unwrap(),
             now: WallClock(now),
-            is_import,
+            kind,
             is_current: false,
         };
         let write = |writer: SharedWriter, value: &[u8]| writer.write([("color", Some(value), 0)]).unwrap();
         let mut store = SharedStore::default();
-        store.extend(write(writer("ann", &store, 10, false), b"red").entries.to_vec());
-        let concurrent = write(writer("bob", &store, 20, false), b"tan");
-        let import = write(writer("carl", &store, 30, true), b"red");
+        store.extend(write(writer("ann", &store, 10, WriteKind::Plain), b"red").entries.to_vec());
+        let concurrent = write(writer("bob", &store, 20, WriteKind::Plain), b"tan");
+        let import = write(writer("carl", &store, 30, WriteKind::Import), b"red");
         store.extend([&import, &concurrent].map(|batch| batch.entries[0].clone()));
         let record = store.record("color").unwrap();
         assert_eq!((record.value(), record.writer(), record.written_at().0), (&b"red"[..], "ann", 10));
@@ -249,7 +260,7 @@ mod tests {
             pending: Vec::new(),
             name: NodeName::new("ann").unwrap(),
             now: WallClock(10),
-            is_import: false,
+            kind: WriteKind::Plain,
             is_current: true,
         };
         let key = |name| (name, Some(&b"1"[..]), 0);
@@ -268,7 +279,7 @@ mod tests {
                 pending: Vec::new(),
                 name: NodeName::new("ann").unwrap(),
                 now: WallClock(10),
-                is_import: true,
+                kind: WriteKind::Import,
                 is_current: true,
             };
             let names = Vec::from_iter((0..count).map(|index| format!("app/{index}")));

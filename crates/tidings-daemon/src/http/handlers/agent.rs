@@ -21,6 +21,7 @@ use crate::http::extractors::parse_query;
 use crate::http::handlers::node_maintenance::maintenance_body;
 use crate::http::handlers::not_found_errors::still_joining_problem;
 use crate::http::problem_details::Problem;
+use crate::http::state::machines::without_extra_workers;
 use crate::http::state::{AppState, one_way_link_detection};
 
 /// How long the response to a leave waits for the last save of the services, because the disk may hang.
@@ -34,6 +35,7 @@ pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     warnings.extend(state.publish_refusals.note());
     let mut status = state.node.status().await?;
     let members = state.node.members().await?;
+    let hosts = without_extra_workers(&members, &state.node.descriptions().await?);
     status.disk = state.registry.disk_health(status.disk);
     let seeds_source = state.seeds_setting_origin.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let seeds =
@@ -48,15 +50,9 @@ pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
         unanswered: one_way_nodes,
         missing: state.catalog.state_gaps().await?.missing,
         loopback: state.loopback_notice(),
-        ..StatusBody::new(
-            status,
-            &members,
-            &state.api_address,
-            seeds.collect(),
-            warnings,
-            uptime,
-            shared_body,
-        )
+        cut_off: state.node.membership().await?.state().is_cut_off(),
+        awaits_counts: !state.has_counts(),
+        ..StatusBody::new(status, &hosts, &state.api_address, seeds.collect(), warnings, uptime, shared_body)
     };
     if shared.is_holder && !body.encrypted {
         body.notes.extend(default_cluster_warning(&body.cluster).map(str::to_owned));
@@ -138,12 +134,14 @@ pub(crate) async fn list_keys(
 pub(crate) async fn leave_cluster(
     State(state): State<Arc<AppState>>,
 ) -> Result<Json<LeaveResponseBody>, Problem> {
+    let cut_off = state.node.membership().await.is_ok_and(|membership| membership.state().is_cut_off());
     state.leave().await?;
     // The caller may copy or empty the data directory as soon as it has the response.
     let _ = timeout(FINAL_SAVE_TIMEOUT, state.registry.stop()).await;
     Ok(Json(LeaveResponseBody {
         name: state.node.name().to_string(),
         state: bodies::MemberStateBody::Departed,
+        cut_off,
     }))
 }
 

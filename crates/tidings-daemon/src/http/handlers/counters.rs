@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::Uri;
+use axum::http::{StatusCode, Uri};
+use axum::response::{AppendHeaders, IntoResponse as _, IntoResponseParts, Response};
 use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -16,9 +17,10 @@ use tidings_api::timestamps::saturating_millis;
 use crate::http::extractors::{decode_path_suffix, parse_query};
 use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::middleware::hints::Hint;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::problem_details::{Problem, ProblemKind, WARNING_HEADER};
 use crate::http::request_body::read_body_within;
 use crate::http::state::AppState;
+use crate::http::state::shared_access::CUT_OFF_WARNING;
 
 /// The query parameters of an increment, for example `?ttl=60s&limit=5`.
 #[derive(Deserialize, JsonSchema)]
@@ -41,7 +43,7 @@ pub(crate) async fn increment_counter(
     hint: Option<Extension<Hint>>,
     uri: Uri,
     body: Body,
-) -> Result<Json<CounterBody>, Problem> {
+) -> Result<Response, Problem> {
     let key = parse_key(&uri)?;
     // Ignoring `curl -d limit=5` would turn the limit off.
     if read_body_within(body, 0).await.is_none() {
@@ -57,7 +59,7 @@ pub(crate) async fn increment_counter(
     if let Some(limit) = limit.filter(|limit| count.value > *limit) {
         return Err(Problem::over_limit(count, limit));
     }
-    Ok(counter_body(key, count, hint))
+    respond(&state, key, count, hint).await
 }
 
 /// Handles `GET /v1/counters/{key}`.
@@ -65,10 +67,10 @@ pub(crate) async fn get_counter(
     State(state): State<Arc<AppState>>,
     hint: Option<Extension<Hint>>,
     uri: Uri,
-) -> Result<Json<CounterBody>, Problem> {
+) -> Result<Response, Problem> {
     let key = parse_key(&uri)?;
     let count = state.counters().await?.get(&key)?;
-    Ok(counter_body(key, count, hint))
+    respond(&state, key, count, hint).await
 }
 
 /// Handles `DELETE /v1/counters/{key}`.
@@ -76,12 +78,16 @@ pub(crate) async fn clear_counter(
     State(state): State<Arc<AppState>>,
     hint: Option<Extension<Hint>>,
     uri: Uri,
-) -> Result<Json<ClearedCounterBody>, Problem> {
+) -> Result<Response, Problem> {
     let key = parse_key(&uri)?;
     let counters = state.counters().await?;
     let previous_value = counters.get(&key)?.value;
     counters.clear(&key)?;
-    Ok(Json(ClearedCounterBody { key, previous_value, warning: hint.map(|Extension(Hint(hint))| hint) }))
+    let cut_off = state.catalog.is_cut_off().await?;
+    let body =
+        ClearedCounterBody { key, previous_value, cut_off, warning: hint.map(|Extension(Hint(hint))| hint) };
+    let status = if cut_off { StatusCode::ACCEPTED } else { StatusCode::OK };
+    Ok((status, flag(cut_off), Json(body)).into_response())
 }
 
 fn parse_key(uri: &Uri) -> Result<String, Problem> {
@@ -93,7 +99,19 @@ fn parse_key(uri: &Uri) -> Result<String, Problem> {
     Ok(key)
 }
 
-fn counter_body(key: String, count: Count, hint: Option<Extension<Hint>>) -> Json<CounterBody> {
+async fn respond(
+    state: &AppState,
+    key: String,
+    count: Count,
+    hint: Option<Extension<Hint>>,
+) -> Result<Response, Problem> {
     let warning = hint.map(|Extension(Hint(hint))| hint);
-    Json(CounterBody { key, value: count.value, expires_in_ms: saturating_millis(count.expires_in), warning })
+    let cut_off = state.catalog.was_cut_off().await?;
+    let expires_in_ms = saturating_millis(count.expires_in);
+    Ok((flag(cut_off), Json(CounterBody { key, value: count.value, expires_in_ms, cut_off, warning }))
+        .into_response())
+}
+
+fn flag(is_cut_off: bool) -> impl IntoResponseParts {
+    AppendHeaders(is_cut_off.then_some((WARNING_HEADER, CUT_OFF_WARNING)))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
-use tidings::services::{Instance, LookupError, LookupState, ServiceName};
+use tidings::services::{Instance, LookupError, LookupState, Membership, ServiceName};
 use tidings_api::bodies::KeyAssigneeBody;
 
 use crate::http::extractors::decode_path_suffix;
@@ -51,7 +51,7 @@ async fn assign_to_nodes(
             id: None,
             address: status.address,
             doubtful: !status.is_responsive,
-            warning: mapping_warning(membership.state()),
+            warning: mapping_warning(&membership),
         }
     };
     let ring = membership.ring();
@@ -86,16 +86,16 @@ async fn assign_to_instances(
         Err(_) => return Ok(Vec::new()),
     };
     let to_body = |instance: &Instance| KeyAssigneeBody {
-        warning: mapping_warning(directory.membership().state()),
+        warning: mapping_warning(directory.membership()),
         ..KeyAssigneeBody::from(instance)
     };
     Ok(ring.owners(key, count).into_iter().map(to_body).collect())
 }
 
-/// Explains why other nodes may map keys differently from a node in `state`.
-fn mapping_warning(state: LookupState) -> Option<String> {
-    let warning = match state {
-        LookupState::Starting => {
+/// Explains why other nodes may map keys differently from a node with this `membership`.
+fn mapping_warning(membership: &Membership) -> Option<String> {
+    let warning = match membership.state() {
+        _ if !membership.has_joined() => {
             "this node has not joined its cluster, so other nodes may map the key differently"
         }
         LookupState::LastPeerLost => {
@@ -106,7 +106,7 @@ fn mapping_warning(state: LookupState) -> Option<String> {
             "this node is cut off from its cluster, so this is the last known mapping, and other nodes may \
              map the key differently"
         }
-        LookupState::Normal | LookupState::Stopping | _ => return None,
+        LookupState::Starting | LookupState::Normal | LookupState::Stopping | _ => return None,
     };
     Some(warning.to_owned())
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use tidings::Member;
-use tidings::services::{Directory, Label, LookupState, ServiceName, ZonePreference};
+use tidings::services::{Directory, Label, ServiceName, ZonePreference};
 use tidings_api::text_format::{closest_match, format_truncated_list, shell_quote};
 
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -23,7 +23,7 @@ impl AppState {
     /// Returns an error response unless the node has joined its cluster. Until then, it cannot tell whether
     /// another node or its key does not exist, or has merely not arrived.
     pub(crate) async fn require_joined(&self) -> Result<(), Problem> {
-        if self.node.membership().await?.state() == LookupState::Starting {
+        if !self.node.membership().await?.has_joined() {
             return Err(still_joining_problem());
         }
         Ok(())

@@ -343,7 +343,8 @@ fn counter_routes() -> Vec<Route> {
         .refuses_params(&["keys", "prefix", "raw", "recurse", "recursive", "ttl", "wait"])
         .returns_json::<CounterBody>(),
         delete("/v1/counters/{key}", counters::clear_counter, "Sets a counter to zero on all nodes")
-            .returns_json::<ClearedCounterBody>(),
+            .returns_json::<ClearedCounterBody>()
+            .may_be_unconfirmed(),
     ];
     let complete = |route: Route| {
         route

@@ -1,19 +1,33 @@
-//! When the agent starts its expiring counters, and when it refuses to use them.
+//! When the agent refuses to use its expiring counters.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidings::Error;
-use tidings::internal::counters::{MAX_TAKEOVER_DELAY, has_pages, stand_by};
 use tidings::rate_limit::ExpiringCounters;
-use tokio::time::{Instant, sleep_until};
+use tidings::services::LookupState;
+use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::state::AppState;
 
+/// How long a request waits for the peers of an agent that has joined to return its counts.
+const MAX_WAIT_FOR_COUNTS: Duration = Duration::from_secs(4);
+
 impl AppState {
-    /// Returns the counters, unless the agent is starting or stopping. Only the first use waits for the driver.
+    /// Starts the counters without a request, so that every agent has all counts.
+    pub fn start_counters(self: &Arc<Self>) {
+        let state = Arc::clone(self);
+        // This fails only if the node stops.
+        tokio::spawn(async move { state.whole_counters().await.map(drop) });
+    }
+
+    /// Returns the counters, unless the agent is starting or stopping. It then does not wait for the driver.
     pub(crate) async fn counters(&self) -> Result<&ExpiringCounters, Problem> {
-        let counters = self.counters.get_or_try_init(|| self.start_counters()).await?;
+        let counters = match self.counters.get() {
+            Some(counters) => counters,
+            None => self.wait_for_counts().await?,
+        };
         // A stopping node saves its last changes only once, so a later increment would be lost.
         if self.is_leaving() {
             return Err(Problem::node_leaving());
@@ -21,28 +35,27 @@ impl AppState {
         Ok(counters)
     }
 
-    async fn start_counters(&self) -> Result<ExpiringCounters, Problem> {
+    pub(crate) fn has_counts(&self) -> bool {
+        self.counters.initialized()
+    }
+
+    async fn wait_for_counts(&self) -> Result<&ExpiringCounters, Problem> {
         self.wait_for_initial_join().await;
-        let membership = self.node.membership().await?;
-        if !membership.has_joined() {
+        if self.node.membership().await?.state() == LookupState::Starting {
             return Err(Problem::new(
                 ProblemKind::AgentStarting,
                 "this node has not joined its cluster yet, so it does not know the counts",
                 "try again shortly, or run `tidings status` to find out why it has not joined",
             ));
         }
-        // The agent may have lost its counts in a restart, and would then admit blocked clients.
-        if membership.nodes().len() > 1 && !has_pages(&self.node).await? {
-            sleep_until(*self.joined_at.get_or_init(Instant::now) + MAX_TAKEOVER_DELAY).await;
-        }
-        Ok(self.node.expiring_counters().await?)
+        let counters = timeout(MAX_WAIT_FOR_COUNTS, self.whole_counters()).await.map_err(|_| {
+            let detail = "this node is still receiving the counts from its peers";
+            Problem::new(ProblemKind::AgentStarting, detail, "try again after `tidings wait --shared`")
+        })?;
+        Ok(counters?)
     }
-}
 
-/// Starts the counters without a request, if counts would otherwise be lost. Fails only if the node stops.
-pub(crate) async fn keep_counts(state: Arc<AppState>) -> Result<(), Error> {
-    // Counters that started before the join could still be merging its pages when the first request arrives.
-    state.node.joined().await?;
-    state.joined_at.get_or_init(Instant::now);
-    stand_by(&state.node).await
+    async fn whole_counters(&self) -> Result<&ExpiringCounters, Error> {
+        self.counters.get_or_try_init(|| self.node.expiring_counters()).await
+    }
 }

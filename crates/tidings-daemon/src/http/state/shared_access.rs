@@ -19,6 +19,7 @@ use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
 
 /// How long a write waits for its confirmation, unless the request says otherwise.
 pub(crate) const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const CUT_OFF_WARNING: &str = "possibly stale: this node is cut off from its cluster";
 pub(crate) const UNCONFIRMED_WARNING: &str = "the write has taken effect on this node, but no other node has confirmed it, so it can be lost with this node";
 /// The longest wait of a query whose index this agent did not issue. The client may lack a change that this agent
 /// already has, but an immediate answer would turn its loop into a busy one.
@@ -77,15 +78,6 @@ impl AppState {
     /// Returns a snapshot of the shared keys.
     pub(crate) async fn read_shared(&self) -> Result<SharedRead, Problem> {
         let shared = self.node.shared()?;
-        if !self.catalog.state_gaps().await?.has_joined
-            && self.is_ready().await?
-            && shared.status().await?.is_holder
-        {
-            let store = peek(&shared)?;
-            let warning =
-                "possibly stale: this node has not joined its cluster, so these are the keys that it saved";
-            return Ok(SharedRead { store, warning: Some(warning) });
-        }
         match ready_store(&shared).await {
             Ok(store) => Ok(SharedRead { store, warning: self.staleness_warning().await? }),
             Err(error @ Error::Shared(SharedError::NotJoined)) => {
@@ -165,7 +157,7 @@ impl AppState {
     /// Returns the warning for answers about other nodes, if this node is cut off.
     pub(crate) async fn cut_off_warning(&self) -> Option<&'static str> {
         let is_cut_off = self.catalog.is_cut_off().await.unwrap_or(true);
-        is_cut_off.then_some("possibly stale: this node is cut off from its cluster")
+        is_cut_off.then_some(CUT_OFF_WARNING)
     }
 
     async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {

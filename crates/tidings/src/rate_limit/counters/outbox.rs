@@ -101,6 +101,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn has_pages(&self) -> bool {
+        !self.page_by_id.is_empty()
+    }
+
     pub(super) fn lacks_room_for_takeover(&self) -> bool {
         self.len(Queue::Orphaned) == 0 && !self.orphaned.ids.is_empty()
     }

@@ -14,6 +14,8 @@ const MAX_PARTS_PER_ORIGIN: usize = 50_000;
 pub(super) const KEPT_PARTS: usize = MAX_PARTS_PER_ORIGIN / 8 * 7;
 /// Beyond this many parts, those of other origins are ignored, because a peer can make up origins.
 const MAX_PARTS: usize = 80 * MAX_PARTS_PER_ORIGIN;
+/// The number of parts that a scan visits while it holds the lock.
+const SLICE_LEN: usize = 4_096;
 /// The origin of clears. A clear counts nothing, and cancels the counter's parts that started before it.
 const CLEAR_ORIGIN: u64 = 0;
 /// How long a clear outlives the counts that it cancels, whose copies do not all expire at the same instant.
@@ -169,10 +171,22 @@ impl Parts {
         }
     }
 
-    /// Stops relying on the other nodes for which `is_lost` holds, and returns the duties for their parts.
-    pub(super) fn lose_publishers(&mut self, is_lost: impl Fn(NodeId) -> bool) -> Vec<Duty> {
+    /// Divides all IDs into ranges that have about [`SLICE_LEN`] parts each.
+    pub(super) fn slices(&self) -> Vec<RangeInclusive<PartId>> {
+        let count = (self.by_id.len() / SLICE_LEN + 1) as u64;
+        let width = u64::MAX / count;
+        let last_hash = |index| if index + 1 == count { u64::MAX } else { (index + 1) * width - 1 };
+        (0..count).map(|index| *ids_of(index * width).start()..=*ids_of(last_hash(index)).end()).collect()
+    }
+
+    /// Stops relying on the other nodes for which `is_lost` holds, and returns the duties for their parts in `slice`.
+    pub(super) fn lose_publishers(
+        &mut self,
+        slice: RangeInclusive<PartId>,
+        is_lost: impl Fn(NodeId) -> bool,
+    ) -> Vec<Duty> {
         let mut ids = Vec::new();
-        for (id, part) in &mut self.by_id {
+        for (id, part) in self.by_id.range_mut(slice) {
             if part.publisher.is_some_and(|node| node != self.own_id && is_lost(node)) {
                 part.publisher = part.has_published.then_some(self.own_id);
                 ids.push(*id);
@@ -199,13 +213,16 @@ impl Parts {
         Some((Page { rows: parts.into_iter().map(to_row).collect() }, Duration::from_millis(ttl_millis)))
     }
 
-    /// Removes the expired parts. Returns whether live parts have had to be dropped since there was last room to spare.
-    pub(super) fn sweep(&mut self, now: Moment) -> bool {
-        self.by_id.retain(|_, part| part.ends_at > now);
-        self.len_by_origin.clear();
-        for id in self.by_id.keys() {
-            *self.len_by_origin.entry(id.origin).or_default() += 1;
+    pub(super) fn remove_expired(&mut self, slice: RangeInclusive<PartId>, now: Moment) {
+        let expired = self.by_id.range(slice).filter(|(_, part)| part.ends_at <= now);
+        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id);
         }
+    }
+
+    /// Returns whether live parts have had to be dropped since there was last room to spare.
+    pub(super) fn review_drops(&mut self) -> bool {
+        self.len_by_origin.retain(|_, len| *len > 0);
         let has_dropped = self.has_dropped;
         self.has_dropped &= self.len_by_origin.values().any(|len| *len >= KEPT_PARTS);
         has_dropped
@@ -276,10 +293,7 @@ impl Parts {
         }
         *self.len_by_origin.entry(id.origin).or_default() += 1;
         // Short windows would otherwise pile up until the next sweep.
-        let expired = self.by_id.range(ids_of(id.hash)).filter(|(_, part)| part.ends_at <= now);
-        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.remove(id);
-        }
+        self.remove_expired(ids_of(id.hash), now);
         if self.len_by_origin[&id.origin] >= MAX_PARTS_PER_ORIGIN {
             self.drop_smallest_parts(id.origin, now);
         }

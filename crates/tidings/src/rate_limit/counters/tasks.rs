@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidings_core::{Event, EventKind, Lifetime, MemberState, NodeName};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::handover::announce_takeover;
 use super::outbox::{MAX_PARTS_FOR_TAKEOVER, Queue};
 use super::page::{MAX_ROWS, Page};
 use super::parts::KEPT_PARTS;
@@ -54,7 +55,7 @@ async fn receive_pages(shared: &Shared, node: &WeakNode, mut watch: Watch) -> Re
             }) => {}
             Notice::Event(Event { node: owner, .. }) => review_publisher(shared, &node, owner).await?,
             // The watch repeats all keys, but not the nodes that were forgotten.
-            Notice::Gap { .. } => shared.lose_publishers(|_| true),
+            Notice::Gap { .. } => shared.lose_publishers(|_| true).await,
         }
     }
     Err(Error::Stopped)
@@ -65,7 +66,7 @@ async fn review_publisher(shared: &Shared, node: &Node, owner: NodeName) -> Resu
     let id = owner.id();
     let state =
         node.inspect_state(move |view| view.core.state_with_prefix(&owner, PREFIX, view.now.moment)).await?;
-    shared.lose_publishers(|publisher| publisher == id);
+    shared.lose_publishers(|publisher| publisher == id).await;
     if let Some(state) = state.filter(|state| state.member.standing == MemberState::Live) {
         shared.merge_pages_of(&state);
     }
@@ -116,9 +117,16 @@ async fn take_over_parts(shared: &Shared, node: &WeakNode) -> Result<(), Error> 
         // A publisher's pages may still be arriving. The random share lets one node go first.
         let share = u32::from(upgrade(node)?.next_rng_seed().to_le_bytes()[0]);
         sleep(SAVE_DELAY + SAVE_DELAY * share / u32::from(u8::MAX)).await;
-        while !save_page(shared, &upgrade(node)?, Queue::Orphaned).await.unwrap_or(true) {
+        loop {
+            if shared.lock().outbox.len(Queue::Orphaned) > MAX_ROWS {
+                announce_takeover(&upgrade(node)?, true).await?;
+            }
+            if save_page(shared, &upgrade(node)?, Queue::Orphaned).await.unwrap_or(true) {
+                break;
+            }
             sleep(SAVED_PAGE_SPACING).await;
         }
+        announce_takeover(&upgrade(node)?, false).await?;
     }
 }
 
@@ -145,8 +153,11 @@ pub(super) async fn save_page(shared: &Shared, node: &Node, queue: Queue) -> Res
 async fn sweep(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
     loop {
         sleep(SWEEP_INTERVAL).await;
-        let (has_dropped, lacks_room) =
-            shared.update(|state| (state.sweep(), state.outbox.lacks_room_for_takeover()));
+        shared.scan(|state, slice| state.parts.remove_expired(slice, state.clock.now().moment)).await;
+        let (has_dropped, lacks_room) = shared.update(|state| {
+            state.prune_outbox();
+            (state.parts.review_drops(), state.outbox.lacks_room_for_takeover())
+        });
         let mut warnings = Vec::new();
         if has_dropped {
             warnings.push(format!(

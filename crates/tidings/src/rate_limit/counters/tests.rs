@@ -140,8 +140,11 @@ fn one_live_node_stays_responsible_for_a_part() {
     assert_eq!(merge(&mut parts, 2, Some(6)), None);
     assert_eq!(merge(&mut parts, 2, Some(4)), Some(Duty::Release(id)));
     assert_eq!(merge(&mut parts, 2, Some(9)), None);
-    assert_eq!(parts.lose_publishers(|node| node == NodeId(4)), []);
-    assert_eq!(parts.lose_publishers(|node| node == NodeId(9)), [Duty::TakeOver(id)]);
+    assert_eq!(parts.lose_publishers(parts.slices().remove(0), |node| node == NodeId(4)), []);
+    assert_eq!(
+        parts.lose_publishers(parts.slices().remove(0), |node| node == NodeId(9)),
+        [Duty::TakeOver(id)]
+    );
     assert_eq!(merge(&mut parts, 2, Some(6)), None, "node 6 may rely on this node's old row");
 }
 
@@ -155,7 +158,26 @@ fn a_full_origin_loses_its_smallest_parts() {
     assert_eq!(parts.total(0, at(1)).value, 6);
     let kept_count = (0..120_000).filter(|&hash| parts.total(hash, at(1)).value > 0).count();
     assert!((KEPT_PARTS..50_000).contains(&kept_count), "{kept_count}");
-    assert_eq!([2, 3, 61, 62].map(|seconds| parts.sweep(at(seconds))), [true, true, true, false]);
+    let sweep = |seconds| {
+        for slice in parts.slices() {
+            parts.remove_expired(slice, at(seconds));
+        }
+        parts.review_drops()
+    };
+    assert_eq!([2, 3, 61, 62].map(sweep), [true, true, true, false]);
+}
+
+#[test]
+fn scan_visits_each_part_once_in_short_slices() {
+    let mut parts = Parts::new(OWN, 1);
+    let hashes = (0..40_000).map(|index| index * (u64::MAX / 40_000)).chain([u64::MAX]);
+    for hash in hashes {
+        parts.merge(&row(PartId { hash, origin: 7, started_at: 0 }, 1, 1), MINUTE, Some(NodeId(7)), at(0));
+    }
+    let lens =
+        Vec::from_iter(parts.slices().into_iter().map(|slice| parts.lose_publishers(slice, |_| true).len()));
+    assert_eq!(lens.iter().sum::<usize>(), 40_001);
+    assert!(lens.iter().all(|len| *len <= 4_096), "{lens:?}");
 }
 
 #[test]

@@ -131,6 +131,7 @@ async fn replicate_large_value_and_crash_a_node(has_streams: bool) -> (Vec<Node>
         let builder =
             Node::builder(name).transport(LossyNetworkTransport::new(&hub, last_octet, has_streams));
         nodes.push(builder.seeds(["10.0.0.1:1"]).start().await.unwrap());
+        nodes[0].found().await.unwrap();
     }
     let large_value = incompressible_value();
     nodes[0].set("large", &large_value).await.unwrap();

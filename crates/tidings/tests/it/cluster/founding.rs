@@ -57,7 +57,7 @@ async fn declared_founder_waits_for_a_holder_that_it_knows_of() -> Result<(), Er
     let _relay = Node::builder("relay").network(&network).seeds(["ann"]).start().await?;
     ann.shared()?.set("color", "red").await?;
     sleep(MINUTE).await;
-    ann.leave().await?;
+    ann.stop().await;
 
     let bob = builder("bob", &network).seeds(["relay"]).start().await?;
     bob.joined().await?;
@@ -231,7 +231,7 @@ async fn node_that_has_met_only_a_visitor_waits_for_its_seed_after_a_restart() -
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_has_forgotten_a_silent_seed_waits_for_it_after_a_restart() -> Result<(), Error> {
+async fn node_that_has_long_missed_a_silent_seed_waits_for_it_after_a_restart() -> Result<(), Error> {
     let (network, dir) = (Network::new(), tempdir().unwrap());
     let start = |name| builder(name, &network).seeds(["ann", "bob"]).forget_after(MINUTE);
     let ann = start("ann").data_dir(dir.path()).start().await?;
@@ -239,7 +239,7 @@ async fn node_that_has_forgotten_a_silent_seed_waits_for_it_after_a_restart() ->
     sleep(MINUTE).await;
     bob.stop().await;
     sleep(5 * MINUTE).await;
-    assert_eq!(ann.members().await?.len(), 1);
+    assert_eq!(ann.members().await?.len(), 2, "a node that is cut off forgets nobody");
     ann.stop().await;
     let ann = restart_ann(&network, dir.path()).await?;
     sleep(MINUTE).await;

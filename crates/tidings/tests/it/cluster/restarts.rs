@@ -294,6 +294,7 @@ async fn member_that_a_long_running_peer_does_not_know_is_not_missing() {
     let dir = TempDir::new().unwrap();
     let node = |name| builder(name, &network).seeds(["ann"]).forget_after(MINUTE);
     let _ann = node("ann").start().await.unwrap();
+    let _contact = node("contact").start().await.unwrap();
     let worker = node("worker").start().await.unwrap();
     let bob = node("bob").data_dir(dir.path()).start().await.unwrap();
     tokio::time::sleep(MINUTE).await;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tidings::internal::counters::{merge_saved, stand_by};
+use tidings::internal::counters::merge_saved;
 use tidings::rate_limit::ExpiringCounters;
 use tidings::testing::Network;
 use tidings::{Builder, Error, ErrorKind, Lifetime, Node};
@@ -34,6 +34,13 @@ async fn start_cluster(network: &Network, count: usize) -> (Vec<Node>, Vec<Expir
     }
     sleep(5 * SECOND).await;
     members.into_iter().unzip()
+}
+
+async fn start_without_seed(network: &Network) -> (Node, ExpiringCounters) {
+    let node = builder(network, 1).start().await.unwrap();
+    node.found().await.unwrap();
+    let counters = node.expiring_counters().await.unwrap();
+    (node, counters)
 }
 
 async fn start_with_disk(network: &Network, dir: &Path) -> (Node, ExpiringCounters) {
@@ -117,7 +124,7 @@ async fn healing_a_partition_adds_the_counts() {
 async fn restarts_keep_the_counts_and_count_nothing_twice() {
     let network = Network::new();
     let dir = tempfile::tempdir().unwrap();
-    let (_peer, peer_counters) = start(builder(&network, 1)).await;
+    let (_peer, peer_counters) = start_without_seed(&network).await;
     for round in 0..6 {
         let (node, counters) = start_with_disk(&network, dir.path()).await;
         sleep(10 * SECOND).await;
@@ -285,7 +292,7 @@ async fn a_clear_holds_after_a_full_restart_without_the_node_that_made_it() {
 async fn a_restored_node_counts_separately_before_it_hears_of_its_lost_counts() {
     let network = Network::new();
     let [dir, backup] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (_peer, peer_counters) = start(builder(&network, 1)).await;
+    let (_peer, peer_counters) = start_without_seed(&network).await;
     for (run, amount) in [(&dir, 3), (&dir, 2), (&backup, 4)] {
         let (node, counters) = start_with_disk(&network, run.path()).await;
         counters.increment("client", amount, HOUR).unwrap();
@@ -347,29 +354,4 @@ async fn a_refund_at_another_node_leaves_room_to_count() {
         sleep(SECOND).await;
     }
     assert_eq!(values(&counters, "client"), [2; 2]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_on_standby_steps_in_only_for_the_last_counting_node() {
-    let network = Network::new();
-    let idle = builder(&network, 0).start().await.unwrap();
-    let node = idle.clone();
-    let standby = tokio::spawn(async move { stand_by(&node).await });
-    let (first, counters) = start(builder(&network, 1)).await;
-    counters.increment("brief", 1, 3 * SECOND).unwrap();
-    sleep(10 * SECOND).await;
-    let (second, second_counters) = start(builder(&network, 2)).await;
-    for counters in [counters, second_counters] {
-        counters.increment("client", 3, HOUR).unwrap();
-    }
-    sleep(5 * SECOND).await;
-    first.leave().await.unwrap();
-    sleep(5 * SECOND).await;
-    idle.remove("node-1").await.unwrap();
-    assert!(!standby.is_finished());
-
-    second.stop().await;
-    let _without_its_pages = builder(&network, 2).start().await.unwrap();
-    standby.await.unwrap().unwrap();
-    assert_eq!(idle.expiring_counters().await.unwrap().get("client").unwrap().value, 6);
 }

@@ -137,21 +137,23 @@ fn first_write_succeeds_once_the_last_seed_has_joined() {
 }
 
 #[test]
-fn import_does_not_wait_for_a_silent_seed() {
+fn only_a_restore_does_not_wait_for_a_silent_seed() {
     let [ann, bob] = start_two_of_three(&[(); 3].map(|()| reserve_address().to_string()));
-    import_color(&ann);
+    restore_color(&ann);
     assert_eq!(bob.run_cli_ok(&["shared", "get", "color"]).trim(), "red");
 }
 
-fn import_color(agent: &Agent) {
+fn restore_color(agent: &Agent) {
     let dir = TempDir::new().unwrap();
     let backup = dir.path().join("backup.json");
     fs::write(&backup, r#"{"keys": [{"key": "color", "value": "red"}]}"#).unwrap();
-    agent.run_cli_ok(&["shared", "import", backup.to_str().unwrap()]);
+    let import = ["shared", "import", backup.to_str().unwrap(), "--restore"];
+    agent.run_cli(&import[..3]).assert_failed(6, "--restore");
+    agent.run_cli_ok(&import);
 }
 
 #[test]
-fn damage_outlasts_restarts_until_an_import() {
+fn damage_outlasts_restarts_until_a_restore() {
     let dir = TempDir::new().unwrap();
     let flags = ["--data-dir", dir.path().to_str().unwrap(), "--consul", "127.0.0.1:0", "--consul-kv", "on"];
     let agent = Agent::start("ann", &flags);
@@ -169,7 +171,7 @@ fn damage_outlasts_restarts_until_an_import() {
     assert_eq!(kv_status(&agent, "GET", "color"), 500);
     agent.run_cli(&["shared", "export"]).assert_failed(6, "damaged");
     assert!(agent.run_cli(&["status"]).stdout.contains(map.join("damaged").to_str().unwrap()));
-    import_color(&agent);
+    restore_color(&agent);
     agent.poll_json_until("/v1/shared", |listing| listing["keys"][1].is_object());
     // This write is saved after the remains.
     agent.run_cli_ok(&["shared", "set", "size", "9"]);

@@ -44,6 +44,12 @@ pub(crate) struct SharedImportParams {
     /// Writes nothing, and lists the keys that would be added, changed and deleted.
     #[serde(default)]
     dry_run: bool,
+    /// Allows a dry run on an agent that is cut off, whose keys may be out of date.
+    #[serde(default)]
+    stale: bool,
+    /// Restores a backup: also works while the agent waits for keys that no live node has, and ends that wait.
+    #[serde(default)]
+    restore: bool,
 }
 
 pub(crate) async fn import_shared_keys(
@@ -53,7 +59,7 @@ pub(crate) async fn import_shared_keys(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let SharedImportParams { wait, prune, dry_run } = parse_query(&uri)?;
+    let SharedImportParams { wait, prune, dry_run, stale, restore } = parse_query(&uri)?;
     let wait = confirmation_wait(wait, &headers)?;
     let shared = state.writable_shared()?;
     let is_small = body.size_hint().upper().is_some_and(|len| len <= MAX_SMALL_IMPORT_BYTES);
@@ -66,13 +72,21 @@ pub(crate) async fn import_shared_keys(
     }
     let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
     if dry_run {
-        let batch = preview_import(&shared, keys, prune).await?;
+        let batch = preview_import(&shared, keys, prune, restore).await?;
+        if !stale && state.catalog.is_cut_off().await? {
+            return Err(Problem::new(
+                ProblemKind::SharedKeysUnknown,
+                "this node is cut off from its cluster, so the preview may be wrong",
+                "preview at another agent, remove the machines that are gone for good, or pass --stale (`stale=true`)",
+            ));
+        }
         let changes = Some(batch.effects().filter_map(describe_effect).collect());
         return Ok(
             Json(SharedImportResultBody { ignored, changes, hint, ..count(batch.effects()) }).into_response()
         );
     }
-    let writes = write_and_log(client, async move { import_packed(&shared, keys, prune).await }).await?;
+    let writes =
+        write_and_log(client, async move { import_packed(&shared, keys, prune, restore).await }).await?;
     drop(turn);
     let Outcome { status, confirmed, warning } = state.confirm_shared(&writes, wait).await.into();
     Ok((

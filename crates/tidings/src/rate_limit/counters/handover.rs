@@ -1,0 +1,101 @@
+//! Keeps counts from being lost or denied when nodes stop and start (docs/protocol/counters.md, rule 9).
+
+use std::time::Duration;
+
+use tidings_core::internal::{is_same_machine, skips_takeover_wait};
+use tidings_core::{MemberState, NodeName, Topic, Value};
+use tidings_services::{LookupState, NodeDescription};
+
+use super::outbox::Queue;
+use super::{PREFIX, Shared, tasks};
+use crate::diagnostics::status_builder::DriverStateView;
+use crate::driver::own_description::publish_own_description;
+use crate::error::Error;
+use crate::node::Node;
+use crate::services::drain::DRAIN_CONFIRMATION_TOPIC;
+
+/// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
+const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(3);
+/// How long a stopping node may spend on handing over its counts.
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Waits until `node` has all counts that the cluster had when the node started.
+pub(super) async fn wait_until_whole(shared: &Shared, node: &Node) -> Result<(), Error> {
+    while node.inspect_state(|view| view.state()).await? == LookupState::Starting {
+        tokio::select! {
+            biased;
+            result = node.joined() => result?,
+            result = node.runtime().sleep(POLL_INTERVAL) => result?,
+        }
+    }
+    if let Some(delay) = node.inspect_state(time_until_takeovers_are_known).await? {
+        node.runtime().sleep(delay).await?;
+        let mut awaited = node.inspect_state(nodes_in_takeover).await?;
+        while !awaited.is_empty() {
+            node.runtime().sleep(POLL_INTERVAL).await?;
+            let current = node.inspect_state(nodes_in_takeover).await?;
+            awaited.retain(|name| current.contains(name));
+        }
+    }
+    // The task that merges pages may not have come to the latest ones yet.
+    for state in node.snapshot_with_prefix(PREFIX).await?.nodes.iter().filter(|state| !state.member.is_self) {
+        shared.merge_pages_of(state);
+    }
+    Ok(())
+}
+
+/// Returns `None` if the node has its own saved counts, or if no other node can return any.
+fn time_until_takeovers_are_known(view: &DriverStateView<'_>) -> Option<Duration> {
+    let is_worker =
+        |name| view.core.description_of(name).is_some_and(|value| NodeDescription::from_value(&value).python);
+    // The workers of a machine read each other's saved counts.
+    let shares_directory = |name, ip| {
+        is_same_machine(ip, view.core.address().ip()) && is_worker(name) && is_worker(view.core.name())
+    };
+    let members = view.core.members(view.now.moment);
+    let mut peers = members.iter().filter(|member| !member.is_self && member.standing == MemberState::Live);
+    if view.stats.has_run_before
+        || peers.all(|peer| shares_directory(&peer.name, peer.address.ip()))
+        || skips_takeover_wait()
+    {
+        return None;
+    }
+    Some(
+        (view.stats.life_cycle.joined_at.unwrap_or(view.now.moment) + MAX_TAKEOVER_DELAY)
+            .since(view.now.moment),
+    )
+}
+
+fn nodes_in_takeover(view: &DriverStateView<'_>) -> Vec<NodeName> {
+    let is_in_takeover = |(name, description): &(NodeName, Value)| {
+        name != view.core.name()
+            && view.core.member_state(name.id()) == Some(MemberState::Live)
+            && NodeDescription::from_value(description).takeover
+    };
+    view.core.descriptions().into_iter().filter(is_in_takeover).map(|(name, _)| name).collect()
+}
+
+/// Tells the cluster whether this node is taking over counts. The end follows its pages, because versions arrive in order.
+pub(super) async fn announce_takeover(node: &Node, is_running: bool) -> Result<(), Error> {
+    node.run_in_driver(move |driver, now| {
+        if std::mem::replace(&mut driver.own_description.takeover, is_running) != is_running {
+            publish_own_description(&mut driver.core, now, &driver.own_description);
+        }
+    })
+    .await
+}
+
+/// Publishes the counts that no live node publishes, and waits until a peer has all of this node's pages.
+pub(super) async fn hand_over(shared: &Shared, node: &Node) -> Result<(), Error> {
+    for queue in [Queue::Changed, Queue::Orphaned] {
+        while !tasks::save_page(shared, node, queue).await? {}
+    }
+    if shared.lock().outbox.has_pages() {
+        // A query is a write, so a node that responds has the earlier ones.
+        let topic = Topic::new(DRAIN_CONFIRMATION_TOPIC)?;
+        let mut replies = node.start_query(topic, Value::from(b""), HANDOVER_TIMEOUT).await?;
+        while replies.next_responder().await.is_some_and(|responder| responder == *node.name()) {}
+    }
+    Ok(())
+}

@@ -24,7 +24,7 @@ use crate::diagnostics::seed_contacts::SeedContactAttempts;
 use crate::diagnostics::socket_errors::SocketErrors;
 use crate::diagnostics::status::{BlockedStream, Contact, DiskHealth, StateSize, Status, Traffic};
 use crate::error::format_node_names;
-use crate::membership::life_cycle::LifeCycle;
+use crate::membership::life_cycle_state::LifeCycle;
 use crate::readers::watch_queues::WatchQueues;
 use crate::seeds::ResolvedSeeds;
 use crate::services::shared_directory::SharedDirectory;

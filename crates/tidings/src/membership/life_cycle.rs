@@ -3,33 +3,18 @@
 use std::net::SocketAddr;
 
 use tidings_core::internal::{ContactState, is_same_machine};
-use tidings_core::{Heartbeat, Member, MemberState, Moment, UnresponsiveNodes};
-use tidings_services::{ContactHistory, Isolation, LookupState, decide_state};
+use tidings_core::{Heartbeat, Member, UnresponsiveNodes};
+use tidings_services::{Isolation, LookupState, decide_state};
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
 use crate::error::Error;
+use crate::membership::life_cycle_state::LifeCycle;
 use crate::node::Node;
 use crate::services::shared_directory::WAKE_SETTLING_TIME;
 
 /// The last round in which a new founder, or a member that has restarted, only searches for its cluster.
 const SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
-
-/// What a node knows about its own start and its contact.
-#[derive(Debug, Default)]
-pub(crate) struct LifeCycle {
-    /// The order of contacts and verdicts.
-    pub(crate) contact_history: ContactHistory,
-    /// Whether a node without saved state still expects to be contacted by a cluster that it has forgotten.
-    pub(crate) is_searching: bool,
-    /// The addresses of the peers in the previous run.
-    pub(crate) remembered_addresses: Vec<SocketAddr>,
-    pub(crate) joined_at: Option<Moment>,
-    /// Whether a former member has searched for its cluster in vain.
-    has_restarted_alone: bool,
-    reviewed_round: Option<Heartbeat>,
-    reviewed_counts: Option<[(MemberState, usize); 3]>,
-}
 
 impl DriverStateView<'_> {
     /// Returns the node's state. This is cheap while the node is in contact.

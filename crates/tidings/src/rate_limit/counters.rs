@@ -96,13 +96,6 @@ struct State {
 }
 
 impl ExpiringCounters {
-    /// Returns the counters of `node` once it has the cluster's counts.
-    pub(crate) async fn get_when_whole(node: &Node) -> Result<Self, Error> {
-        let counters = Self::get_or_start(node).await?;
-        counters.0.whole.get_or_try_init(|| handover::wait_until_whole(&counters.0, node)).await?;
-        Ok(counters)
-    }
-
     /// Returns the counters of `node`. The first call loads the known pages, and starts the background tasks.
     async fn get_or_start(node: &Node) -> Result<Self, Error> {
         if let Some(counters) = node.started_counters().get() {
@@ -186,18 +179,6 @@ impl ExpiringCounters {
         });
         self.0.has_recent_changes.notify_one();
         Ok(())
-    }
-
-    /// Saves the changes that are still waiting, and hands the counts over to a peer, before `node` stops.
-    pub(crate) async fn hand_over(node: &Node) {
-        let Some(counters) = node.started_counters().get().cloned() else { return };
-        let handle = node.clone();
-        let hand_over = async move { handover::hand_over(&counters.0, &handle).await };
-        // A failure must not prevent the node from stopping.
-        let _ = node
-            .runtime()
-            .run(async { tokio::time::timeout(handover::HANDOVER_TIMEOUT, hand_over).await })
-            .await;
     }
 
     fn check_running(&self) -> Result<(), Error> {

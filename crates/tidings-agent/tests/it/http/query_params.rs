@@ -17,7 +17,8 @@ const PARAMS: &str = "again all answer by=random checks ephemeral force health=f
 const FILTERS: &str = "health id key live node owner passing prefix service since state tag topic zone";
 
 /// Each route, with the parameters that it applies, and those of the others that it refuses. `ALL` stands for
-/// everything but the cache buster. Where `cas` is refused, so is `dry_run`, and `unknown` also stands for the
+/// everything but the cache buster and Consul's `stale`.
+/// Where `cas` is refused, so is `dry_run`, and `unknown` also stands for the
 /// parameters that only the shared keys have.
 const ROUTES: &str = "
     GET / | |
@@ -113,16 +114,16 @@ fn every_parameter_is_applied_refused_or_warned_about_on_every_route() {
         }
     }
     let routes = ROUTES.replace("FILTERS", FILTERS).replace(" cas", " cas dry_run");
-    for row in
-        routes.replace(" unknown", " unknown prune restore stale search separator start").lines().skip(1)
-    {
+    for row in routes.replace(" unknown", " unknown prune restore search separator start").lines().skip(1) {
         let [route, applied, refused] = Vec::from_iter(row.split('|').map(str::trim)).try_into().unwrap();
         assert!(untested.remove(route), "{route}");
         for param in PARAMS.split(' ') {
             let expected = [(applied, "applied"), (refused, "refused")]
                 .into_iter()
                 .find(|(names, _)| {
-                    names.split(' ').any(|name| name == name_of(param) || name == "ALL" && param != "_=1")
+                    names.split(' ').any(|name| {
+                        name == name_of(param) || name == "ALL" && !["_=1", "stale=1"].contains(&param)
+                    })
                 })
                 .map_or("ignored", |(_, outcome)| outcome);
             assert_eq!(outcome(&agent, route, param), expected, "{route}?{param}");

@@ -263,7 +263,7 @@ fn restarted_founder_waits_for_its_cluster_but_a_new_one_becomes_ready() {
 
 #[test]
 fn new_node_waits_for_departed_holders_until_they_are_removed() {
-    let (mut sim, nodes) = start_with_key(2, &config());
+    let (mut sim, nodes) = start_with_key(2, &durable_config());
     sim.set_legacy_nodes([NodeIndex(nodes.len())]);
     let relay = join(&mut sim, &config(), nodes[0]);
     for &node in &nodes {

@@ -7,9 +7,8 @@ use tidings_core::{MemberState, NodeName, Topic, Value};
 use tidings_services::{LookupState, NodeDescription};
 
 use super::outbox::Queue;
-use super::{PREFIX, Shared, tasks};
+use super::{ExpiringCounters, PREFIX, Shared, tasks};
 use crate::diagnostics::status_builder::DriverStateView;
-use crate::driver::own_description::publish_own_description;
 use crate::error::Error;
 use crate::node::Node;
 use crate::services::drain::DRAIN_CONFIRMATION_TOPIC;
@@ -17,11 +16,29 @@ use crate::services::drain::DRAIN_CONFIRMATION_TOPIC;
 /// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
 const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 /// How long a stopping node may spend on handing over its counts.
-pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+impl ExpiringCounters {
+    /// Returns the counters of `node` once it has the cluster's counts.
+    pub(crate) async fn get_when_whole(node: &Node) -> Result<Self, Error> {
+        let counters = Self::get_or_start(node).await?;
+        counters.0.whole.get_or_try_init(|| wait_until_whole(&counters.0, node)).await?;
+        Ok(counters)
+    }
+
+    /// Saves the changes that are still waiting, and hands the counts over to a peer, before `node` stops.
+    pub(crate) async fn hand_over(node: &Node) {
+        let Some(counters) = node.started_counters().get().cloned() else { return };
+        let handle = node.clone();
+        let hand_over = async move { hand_over(&counters.0, &handle).await };
+        // A failure must not prevent the node from stopping.
+        let _ = node.runtime().run(async { tokio::time::timeout(HANDOVER_TIMEOUT, hand_over).await }).await;
+    }
+}
+
 /// Waits until `node` has all counts that the cluster had when the node started.
-pub(super) async fn wait_until_whole(shared: &Shared, node: &Node) -> Result<(), Error> {
+async fn wait_until_whole(shared: &Shared, node: &Node) -> Result<(), Error> {
     while node.inspect_state(|view| view.state()).await? == LookupState::Starting {
         tokio::select! {
             biased;
@@ -76,18 +93,8 @@ fn nodes_in_takeover(view: &DriverStateView<'_>) -> Vec<NodeName> {
     view.core.descriptions().into_iter().filter(is_in_takeover).map(|(name, _)| name).collect()
 }
 
-/// Tells the cluster whether this node is taking over counts. The end follows its pages, because versions arrive in order.
-pub(super) async fn announce_takeover(node: &Node, is_running: bool) -> Result<(), Error> {
-    node.run_in_driver(move |driver, now| {
-        if std::mem::replace(&mut driver.own_description.takeover, is_running) != is_running {
-            publish_own_description(&mut driver.core, now, &driver.own_description);
-        }
-    })
-    .await
-}
-
 /// Publishes the counts that no live node publishes, and waits until a peer has all of this node's pages.
-pub(super) async fn hand_over(shared: &Shared, node: &Node) -> Result<(), Error> {
+async fn hand_over(shared: &Shared, node: &Node) -> Result<(), Error> {
     for queue in [Queue::Changed, Queue::Orphaned] {
         while !tasks::save_page(shared, node, queue).await? {}
     }

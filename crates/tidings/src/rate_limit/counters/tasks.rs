@@ -5,11 +5,11 @@ use std::time::Duration;
 use tidings_core::{Event, EventKind, Lifetime, MemberState, NodeName};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::handover::announce_takeover;
 use super::outbox::{MAX_PARTS_FOR_TAKEOVER, Queue};
 use super::page::{MAX_ROWS, Page};
 use super::parts::KEPT_PARTS;
 use super::{ExpiringCounters, PREFIX, RECENT_PREFIX, SAVED_PREFIX, Shared};
+use crate::driver::own_description::publish_own_description;
 use crate::error::Error;
 use crate::node::{Node, WeakNode};
 use crate::readers::events::Notice;
@@ -128,6 +128,16 @@ async fn take_over_parts(shared: &Shared, node: &WeakNode) -> Result<(), Error> 
         }
         announce_takeover(&upgrade(node)?, false).await?;
     }
+}
+
+/// Tells the cluster whether this node is taking over counts. The end follows its pages, because versions arrive in order.
+async fn announce_takeover(node: &Node, is_running: bool) -> Result<(), Error> {
+    node.run_in_driver(move |driver, now| {
+        if std::mem::replace(&mut driver.own_description.takeover, is_running) != is_running {
+            publish_own_description(&mut driver.core, now, &driver.own_description);
+        }
+    })
+    .await
 }
 
 /// Saves one page, and returns whether it had room for all parts in `queue`.

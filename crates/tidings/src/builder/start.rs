@@ -119,10 +119,7 @@ impl Builder {
         let address = choose_advertised_address(&self.advertise, bound_address)?;
         let is_loopback_only = self.is_loopback_only([bound_address, address]);
         self.require_key(is_loopback_only)?;
-        let is_reachable = self
-            .network
-            .as_ref()
-            .map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes);
+        let is_reachable = self.is_reachable_from_other_machines(address);
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
@@ -247,6 +244,10 @@ impl Builder {
             )
         }));
         Ok(diagnosis)
+    }
+
+    fn is_reachable_from_other_machines(&self, address: SocketAddr) -> bool {
+        self.network.as_ref().map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes)
     }
 
     fn create_core(

@@ -139,8 +139,8 @@ impl Cluster {
         let Some(process) = &self.processes[node] else { return Ok(()) };
         let label = format!("step-{}", self.step_count);
         match step {
-            Step::Remove { node: removed, .. } if self.processes[removed].is_none() => {
-                if process.node.remove(&name(removed)).await.is_ok() {
+            Step::Remove { node: removed, .. } => {
+                if self.processes[removed].is_none() && process.node.remove(&name(removed)).await.is_ok() {
                     self.checker.on_step(step);
                 }
             }

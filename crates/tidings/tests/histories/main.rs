@@ -7,6 +7,9 @@
 //! `SEEDS=100..200 cargo test -p tidings --test histories no_history` runs other seeds, and `TRACE=1` adds every
 //! answer to the report of a failure.
 
+// Most steps concern only one part of the test.
+#![allow(clippy::wildcard_enum_match_arm)]
+
 mod checker;
 mod cluster;
 mod history;
@@ -77,9 +80,9 @@ fn deliberate_bug_in_each_rule_is_found() {
     for (fault, promise, seed) in [
         (PlantedFault::ForgetsWhileCutOff, Promise::CutOffNodeKnowsIt, 1),
         (PlantedFault::ServesPartialStore, Promise::WholeStore, 94),
-        (PlantedFault::SavedStoreWaitsForJoin, Promise::LoneRestartServes, 0),
-        (PlantedFault::OwnMachineConfirms, Promise::SecondCopy, 0),
-        (PlantedFault::SkipsTakeoverWait, Promise::CountsAreHandedOver, 0),
+        (PlantedFault::SavedStoreWaitsForJoin, Promise::LoneRestartServes, 79),
+        (PlantedFault::OwnMachineConfirms, Promise::SecondCopy, 41),
+        (PlantedFault::SkipsTakeoverWait, Promise::CountsAreHandedOver, 10),
     ] {
         plant(Some(fault));
         let found =

@@ -65,7 +65,8 @@ pub(crate) struct Checker {
 
 /// What the checker knows about a running node.
 struct Run {
-    started_at: Instant,
+    /// When the node started or last woke.
+    awake_since: Instant,
     answers: Answers,
     answering_since: Option<Instant>,
     has_saved_state: bool,
@@ -116,7 +117,7 @@ impl Checker {
         };
         let witnesses = self.runs.iter().filter(|(other, run)| is_calm && is_witness(**other, run));
         let run = Run {
-            started_at,
+            awake_since: started_at,
             answers: Answers::default(),
             answering_since: None,
             has_saved_state: self.disks[node].has_state,
@@ -195,6 +196,7 @@ impl Checker {
         ring: &Names,
     ) -> Result<(), Violation> {
         self.on_step(Step::Sleep(node));
+        self.runs.get_mut(&node).unwrap().awake_since = Instant::now();
         let Some(peer) = expected_ring.difference(ring).next() else { return Ok(()) };
         self.violation(Promise::WakingNodeKeepsItsRing, format_args!("n{node} takes the keys of {peer}"))
     }
@@ -263,7 +265,7 @@ impl Checker {
     }
 
     fn check_contact(&self, node: usize) -> Result<(), Violation> {
-        let Run { answers, lost_contact, is_lone_restart, started_at, .. } = &self.runs[&node];
+        let Run { answers, lost_contact, is_lone_restart, awake_since, .. } = &self.runs[&node];
         if let Some((since, lost)) = lost_contact
             && since.elapsed() >= CUT_OFF_TIME
             && !(answers.is_cut_off() && answers.members.is_superset(lost))
@@ -274,7 +276,7 @@ impl Checker {
             return self.violation(Promise::CutOffNodeKnowsIt, description);
         }
         if *is_lone_restart
-            && started_at.elapsed() >= CUT_OFF_TIME
+            && awake_since.elapsed() >= CUT_OFF_TIME
             && (answers.keys.is_none() || answers.counts.is_none())
         {
             return self.violation(Promise::LoneRestartServes, format_args!("n{node} answers {answers:?}"));

@@ -140,7 +140,9 @@ impl Cluster {
         let label = format!("step-{}", self.step_count);
         match step {
             Step::Remove { node: removed, .. } => {
-                if self.processes[removed].is_none() && process.node.remove(&name(removed)).await.is_ok() {
+                let is_removed =
+                    self.processes[removed].is_none() && process.node.remove(&name(removed)).await.is_ok();
+                if is_removed {
                     self.checker.on_step(step);
                 }
             }

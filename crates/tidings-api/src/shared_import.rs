@@ -168,9 +168,15 @@ impl TryFrom<ConsulFields> for ConsulEntry {
     }
 }
 
-/// Returns whether `value` may be a word, a number or a path, such as `true` or `/usr/bin`, that base64 turns into noise.
+/// Returns whether `value` may be a word, a number or a path, such as `bill` or `/usr/bin`, that base64 turns into noise.
 fn may_be_plain_text(value: &str) -> bool {
-    !value.contains('=') && BASE64_STANDARD.decode(value).is_ok_and(|bytes| str::from_utf8(&bytes).is_err())
+    let Ok(bytes) = BASE64_STANDARD.decode(value) else { return false };
+    // Encoded text mixes both cases, unless it is a short number.
+    let has_mixed_case = value.bytes().skip(1).any(|byte| byte.is_ascii_uppercase())
+        && value.bytes().any(|byte| byte.is_ascii_lowercase());
+    let is_encoded_text =
+        has_mixed_case && str::from_utf8(&bytes).is_ok() || bytes.iter().all(u8::is_ascii_digit);
+    !value.contains('=') && !is_encoded_text
 }
 
 impl ImportError {

@@ -237,6 +237,8 @@ fn consul_export_may_lack_flags_and_name_the_default_namespace() {
     let entries = json!([
         {"key": "a", "value": "Z3JlZW4="},
         {"key": "b", "value": "/wA="},
+        {"key": "off", "value": "b2Zm"},
+        {"key": "128", "value": "MTI4"},
         {"key": "c", "flags": 7, "value": "cmVk", "namespace": "default", "partition": "default"},
     ]);
     assert_eq!(import(&agent, &entries.to_string(), &[]).exit_code, Some(0));
@@ -246,6 +248,8 @@ fn consul_export_may_lack_flags_and_name_the_default_namespace() {
     for (entry, reason) in [
         (json!({"key": "d", "value": "", "namespace": "team"}), "only the namespace `default`"),
         (json!({"key": "d", "value": "true"}), "plain text instead of base64"),
+        (json!({"key": "d", "value": "bill"}), "plain text instead of base64"),
+        (json!({"key": "d", "value": "WARN"}), "plain text instead of base64"),
         (json!({"key": "d", "value": "/usr/bin"}), "plain text instead of base64"),
         (json!({"key": "d", "value": "+14155552671"}), "plain text instead of base64"),
     ] {

@@ -99,7 +99,9 @@ impl Parts {
             let cleared_at = self.live_clear(hash, now.moment).map_or(0, |clear| clear.started_at);
             let unused_from = own_parts().last().map_or(0, |(id, _)| id.started_at.saturating_add(1));
             let started_at = now.wall.0.max(cleared_at).max(unused_from);
-            let ends_at = if last_end > now.moment { last_end } else { now.moment + ttl };
+            let is_window_open =
+                last_end > now.moment && !self.has_own_part_ended_with(hash, last_end, ttl, now.moment);
+            let ends_at = if is_window_open { last_end } else { now.moment + ttl };
             (PartId { hash, origin: self.own_id.0, started_at }, Part { ends_at, ..Part::default() })
         });
         let count = part.count.added(amount, self.own_run);
@@ -226,6 +228,13 @@ impl Parts {
         let has_dropped = self.has_dropped;
         self.has_dropped &= self.len_by_origin.values().any(|len| *len >= KEPT_PARTS);
         has_dropped
+    }
+
+    /// Returns whether this node's part of the window that lasts until `end` has expired. The copies of other nodes'
+    /// parts then remain only because they have spent time in transit.
+    fn has_own_part_ended_with(&self, hash: u64, end: Moment, ttl: Duration, now: Moment) -> bool {
+        let mut own_parts = self.by_id.range(ids_of(hash)).filter(|(id, _)| id.origin == self.own_id.0);
+        own_parts.any(|(_, part)| part.ends_at <= now && end <= part.ends_at + CLEAR_MARGIN.min(ttl / 2))
     }
 
     /// Every node saves each clear, because any node's disk may have a copy of what it cancels.

@@ -242,3 +242,14 @@ fn a_flood_of_clears_does_not_revive_a_large_count() {
     parts.merge(&blocked, MINUTE / 2, None, at(30));
     assert_eq!(parts.total(0, at(30)).value, 0);
 }
+
+#[test]
+fn late_copy_does_not_hold_a_window_open() {
+    let transit = Duration::from_millis(150);
+    for (end_of_copy, expires_in) in [(MINUTE + transit, MINUTE), (MINUTE + MINUTE / 2, MINUTE / 2)] {
+        let mut parts = Parts::new(OWN, 1);
+        parts.add(1, 1, MINUTE, time(0));
+        parts.merge(&row(id(1, 7), 1, 1), end_of_copy, Some(NodeId(7)), at(0));
+        assert_eq!(parts.add(1, 1, MINUTE, time(60)).unwrap().total.expires_in, expires_in);
+    }
+}

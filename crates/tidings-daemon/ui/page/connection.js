@@ -10,6 +10,7 @@ import { readSseStream, reconnectDelay } from "./sse.js";
  * @property {number | null} retryAt the time of the next attempt; `null` if none is scheduled
  * @property {number | null} lastHeardAt when the agent last sent anything, including a keep-alive or the response to a poll
  * @property {boolean} [needsToken] whether the page has stopped reading until the user enters a token
+ * @property {boolean} [isAgentStarting] whether the agent has restarted, and withholds its events until it knows its cluster
  * @property {{message: string, fix: string} | null} [refusal] the agent's error, if it refused the last attempt
  */
 
@@ -20,10 +21,11 @@ import { readSseStream, reconnectDelay } from "./sse.js";
 export const initialConnectionState = () => ({ isOpen: false, failedAttempts: 0, retryAt: null, lastHeardAt: null });
 
 /**
- * Returns whether the page has lost the event stream, so that its data may be out of date.
+ * Returns whether the page gets no events, so that its data may be out of date.
  * @param {ConnectionState} connection
  */
-export const isDisconnected = ({ isOpen, failedAttempts, needsToken = false }) => !isOpen && (failedAttempts > 0 || needsToken);
+export const isDisconnected = ({ isOpen, failedAttempts, needsToken = false, isAgentStarting = false }) =>
+  isOpen ? isAgentStarting : failedAttempts > 0 || needsToken;
 
 /**
  * Connects to the event stream, and reconnects whenever the connection is lost.

@@ -220,7 +220,10 @@ function onStreamUpdate({ events, id, connection }) {
   Object.assign(app.connection, connection, { lastHeardAt });
   app.uiState.wasStreamConnected = connection.isOpen;
   // After a restart, the agent may be running another release.
-  if (connection.isOpen && !wasStreamConnected) poller.resetUnsupported();
+  if (connection.isOpen && !wasStreamConnected) {
+    poller.resetUnsupported();
+    poller.refresh("status");
+  }
   applyEvents(app.state, events);
   app.state.lastEventId = id;
   if (!events.length && connection.isOpen === wasStreamConnected) return;
@@ -303,6 +306,8 @@ function renderPage() {
   const screen = SCREENS[app.route.screen];
   const isSynced = app.state.isSynced;
   const className = isSynced ? app.route.screen || "overview" : "waiting";
+  app.connection.isAgentStarting =
+    isSynced && app.status?.generation > (app.state.snapshot.nodes.get(app.self)?.generation ?? Infinity);
   const isStale = isDisconnected(app.connection);
   const mainElement = h(
     "main",

@@ -125,6 +125,14 @@ function findLostConnection({ knowledge: { connection, self, now, clockOffset = 
       details: [age],
       actions: [{ label: "Enter a token", onClick: enterToken }],
     };
+  if (connection.isOpen)
+    return {
+      text: `${agent} has restarted, and has not found its cluster yet.`,
+      tabTitle: "starting",
+      severity: "warn",
+      details: ["This page shows the cluster from before the restart, and may be out of date."],
+      actions: [],
+    };
   const retry = retrySeconds > 0 ? `Retrying in ${retrySeconds} s.` : "Retrying.";
   const actions = [{ label: "Retry now", onClick: reconnect }];
   if (connection.refusal) {

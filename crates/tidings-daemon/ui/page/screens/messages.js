@@ -14,6 +14,8 @@ import { followTopic, unsubscribe } from "../topics.js";
 
 export const requiredFeeds = () => ["topics"];
 
+const CUT_OFF_CLAUSE = ", but this agent is cut off, so other nodes get the message only if it reconnects in time";
+
 /** Stops reading the topic while the screen is not visible. */
 export const onLeave = unsubscribe;
 
@@ -33,7 +35,7 @@ export function render(app) {
     h(
       "p",
       { class: "muted publish-status", role: "status" },
-      uiState.publishedOn === topic ? `Published on ${quoteName(topic)}.` : "",
+      uiState.publishedOn === topic ? `Published on ${quoteName(topic)}${uiState.wasCutOff ? CUT_OFF_CLAUSE : ""}.` : "",
     ),
     renderError(uiState.error ?? error),
     topic ? renderMessageTable(app, messages) : null,
@@ -94,7 +96,7 @@ function renderTopicTable(app, currentTopic) {
 /**
  * Renders the forms for subscribing to a topic and for publishing on it.
  * @param {App} app
- * @param {{topic: string, text: string, publishedOn?: string, isBusy?: boolean, error?: unknown}} uiState
+ * @param {{topic: string, text: string, publishedOn?: string, wasCutOff?: boolean, isBusy?: boolean, error?: unknown}} uiState
  */
 function renderTopicForms(app, uiState) {
   const bindInput = (/** @type {"topic" | "text"} */ name) => ({
@@ -122,7 +124,8 @@ function renderTopicForms(app, uiState) {
     runRequest(app, uiState, async () => {
       openTopic();
       const { text, topic } = uiState;
-      await app.mutate("POST", `v1/topics/${encodeURIComponent(topic)}`, text);
+      const receipt = await app.mutate("POST", `v1/topics/${encodeURIComponent(topic)}`, text);
+      uiState.wasCutOff = receipt.cut_off;
       uiState.publishedOn = topic;
       if (uiState.text === text) uiState.text = "";
     });

@@ -164,3 +164,23 @@ test("the time of the last update is that of the last contact, not of the last e
   await agent.kill();
   assert.match(await page.getByText(/^This page was last updated/).innerText(), /, 0\.0 s ago,/);
 });
+
+test("an agent that restarts without its peers does not confirm the old state", async () => {
+  const seed = await startAgent("seed");
+  const agent = await startAgent("ann", { seed });
+  const page = await openScreen(chromium, agent.pageUrl);
+  await waitForHeadline(page, /nodes are live/);
+  await Promise.all([seed.kill(), agent.kill()]);
+  startAgent("ann", { seed, api: agent.api }).catch(() => {});
+  await waitForHeadline(page, /^ann has restarted, and has not found its cluster yet\./);
+});
+
+test("a message at an agent that is cut off is not a plain success", async () => {
+  const seed = await startAgent("seed");
+  const agent = await startAgent("ann", { seed });
+  const page = await openScreen(chromium, agent.pageUrl, "messages/news");
+  seed.signal("SIGSTOP");
+  await page.waitForResponse(async (response) => response.url().endsWith("v1/status") && (await response.json()).cut_off);
+  await page.getByRole("button", { name: "Publish" }).click();
+  await waitForText(page, "but this agent is cut off");
+});

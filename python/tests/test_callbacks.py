@@ -4,11 +4,21 @@ import os
 import shlex
 import subprocess
 import sys
+import tempfile
 import urllib.request
 from pathlib import Path
 
 import pytest
-from harness import PATIENCE, free_port, kill_group, run_script, start_group, wait_until, write_manual_programs
+from harness import (
+    PATIENCE,
+    free_port,
+    http_status,
+    kill_group,
+    run_script,
+    start_group,
+    wait_until,
+    write_manual_programs,
+)
 
 # Adds routes to the guide's `shop.py` that cache a price, and never use the node.
 CACHING_ROUTES = """
@@ -25,7 +35,25 @@ UWSGI = "uwsgi --master --processes 4 --lazy-apps --enable-threads --module shop
 UVICORN_SCRIPT = """
 import sys, uvicorn, shop
 if __name__ == "__main__":
-    shop.node.close()
+    uvicorn.run("shop:asgi", workers=4, port=int(sys.argv[1]))
+"""
+GUNICORN_SCRIPT = """
+import sys, gunicorn.app.base, shop
+
+class Server(gunicorn.app.base.BaseApplication):
+    def load_config(self):
+        self.cfg.set("workers", 4)
+        self.cfg.set("bind", f"127.0.0.1:{sys.argv[1]}")
+        self.cfg.set("control_socket_disable", True)
+
+    def load(self):
+        return shop.app
+
+Server().run()
+"""
+LAUNCHING_LINES = """
+if __name__ == "__main__":
+    import sys
     uvicorn.run("shop:asgi", workers=4, port=int(sys.argv[1]))
 """
 
@@ -66,12 +94,14 @@ def fetch_prices(port, workers):
         "gunicorn --workers 4 --bind 127.0.0.1:{port} shop:app",
         "gunicorn --workers 4 --bind 127.0.0.1:{port} --preload --config pausing.py shop:app",
         "uvicorn --workers 4 --port {port} shop:asgi",
+        "python serve.py {port}",
+        "python launch.py {port}",
         *(
             pytest.param(command, marks=pytest.mark.slow)
             for command in [
                 "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent shop:app",
                 "gunicorn --workers 4 --bind 127.0.0.1:{port} --worker-class gevent --preload shop:app",
-                "python serve.py {port}",
+                "python shop.py {port}",
                 UWSGI,
             ]
         ),
@@ -79,7 +109,8 @@ def fetch_prices(port, workers):
 )
 def test_every_worker_and_no_master_gets_invalidations(cleanup, node, command):
     with open("shop.py", "a") as shop:
-        shop.write(CACHING_ROUTES)
+        shop.write(CACHING_ROUTES + LAUNCHING_LINES)
+    Path("launch.py").write_text(GUNICORN_SCRIPT)
     Path("pausing.py").write_text(PAUSING_MASTER)
     Path("serve.py").write_text(UVICORN_SCRIPT)
     Path("price").write_text("old")
@@ -91,7 +122,7 @@ def test_every_worker_and_no_master_gets_invalidations(cleanup, node, command):
     Path("price").write_text("new")
     node.publish("stale-prices", "7")
     wait_until(lambda: fetch_prices(port, 2) == {"new"})
-    assert len(node.members()) == 5
+    wait_until(lambda: len(node.members()) == 5)
     assert not is_member(server.pid)
 
 
@@ -168,3 +199,18 @@ def test_spawned_worker_has_its_keys_before_it_serves(node):
     )
     output = subprocess.check_output([sys.executable, "launch.py"], text=True, timeout=PATIENCE)
     assert output == "{'flags/dark': b'on'}\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
+def test_script_that_runs_as_root_leaves_the_directory_to_its_workers(cleanup):
+    state = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+    state.chmod(0o777)
+    # The workers may be unable to read Python's own modules.
+    Path("launch.py").write_text(
+        "import encodings.idna"
+        + GUNICORN_SCRIPT.replace("Server().run()", "shop.node.watch('', len)\nserver = Server()")
+        + "server.cfg.set('user', 'nobody')\nserver.run()\n"
+    )
+    port = free_port()
+    cleanup.callback(kill_group, start_group(["python", "launch.py", str(port)], env={"XDG_STATE_HOME": str(state)}))
+    assert wait_until(lambda: http_status(port, "/cart")) == 200

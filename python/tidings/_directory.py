@@ -129,6 +129,9 @@ class Directory:
     def data_dir(self, slot: int) -> Path:
         return self.path / f"slot-{slot}"
 
+    def has_empty_store(self, slot: int) -> bool:
+        return (self.data_dir(slot) / "empty-store").exists()
+
     def last_address(self, slot: int) -> str:
         return _read(self.path / f"slot-{slot}.address")
 
@@ -339,6 +342,14 @@ class unless_disk_is_full:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def give_directory(path: Path, user: int, group: int) -> None:
+    """Changes the owner of `path` and of all its files, without following links."""
+    with suppress(FileNotFoundError):
+        for _, _, names, descriptor in os.fwalk(path, topdown=False):
+            for name in [*names, "."]:
+                os.chown(name, user, group, dir_fd=descriptor, follow_symlinks=False)
 
 
 def _open_directory(path: Path, previous: FileLock | None) -> FileLock:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from . import _native, _servers
+from ._directory import give_directory
 from ._member import logger
 from ._native import Closed, Error, Event
 from ._runner import Runner, start_thread
@@ -69,6 +70,9 @@ class Lifecycle:
         # The streams with callbacks, which stay in use without a reference from the program.
         self.pinned: set[Resource] = set()
         self._background_start: _BackgroundStart | None = None
+        # Whether only a callback has asked for the node, and which directory that start was the first to use.
+        self._is_for_callbacks = False
+        self._new_directory: Path | None = None
         # Since when this process has been without a node. Its rate limits count that time as earned.
         self.idle_since = now()
         self.has_read_keys = False
@@ -132,6 +136,7 @@ class Lifecycle:
     def reopen(self) -> None:
         """Prepares an explicit start, for which a closed node opens again with its streams and limits."""
         with _lock:
+            self._is_for_callbacks = False
             if self.is_closed:
                 self._runner = self._joined = None
                 self.is_closed = False
@@ -152,7 +157,7 @@ class Lifecycle:
         self.pinned.add(stream)
         runner = self._runner
         if not self.is_closed and not (runner and runner.node and runner.pid == os.getpid()):
-            _servers.run_where_serving(self._start_for_callbacks)
+            _servers.run_where_serving(self._start_for_callbacks, self._stop_for_workers)
 
     def _start_for_callbacks(self) -> None:
         """Starts the node in the background. Waits if there is a watch, whose dictionary a request could find empty."""
@@ -161,17 +166,41 @@ class Lifecycle:
             is_new = start is None or start.pid != os.getpid()
             if start is None or is_new:
                 start = self._background_start = _BackgroundStart(os.getpid(), Event(), now() + _WATCH_START_TIMEOUT)
+                self._is_for_callbacks = self not in _launched
+                directory = self._directory()
+                self._new_directory = None if directory and os.path.exists(directory) else directory
         if is_new:
             start_thread("tidings-start", lambda: self._keep_starting(start))
         if self.has_read_keys:
             with suppress(TimeoutError):
                 wait(start.attempted.wait(), start.deadline - now())
 
+    def _stop_for_workers(self, owner: _servers.Owner | None) -> None:
+        """Undoes the start for callbacks in a process that will not serve. Its next use starts the node again."""
+        if not self._is_for_callbacks or self.is_closed:
+            return
+        start, self._background_start = self._background_start, None
+        self.close()
+        if start:
+            with suppress(TimeoutError):
+                wait(start.attempted.wait(), _CLOSE_TIMEOUT)
+        with _lock:
+            # This puts the node behind its cluster's other ones.
+            self._register(is_starting=False)
+            self._runner = self._joined = None
+            self.is_closed = False
+        if owner and self._new_directory and os.geteuid() == 0:
+            give_directory(self._new_directory, *owner)
+
     def _keep_starting(self, start: _BackgroundStart) -> None:
         """Tries until the node runs, because no caller would learn of a failure and try again."""
         last_failure = None
-        # gevent's threads survive a fork.
-        while self.pinned and not (self.is_closed or _is_exiting) and start.pid == os.getpid():
+
+        def is_wanted() -> bool:
+            # gevent's threads survive a fork.
+            return self._background_start is start and start.pid == os.getpid()
+
+        while self.pinned and not (self.is_closed or _is_exiting) and is_wanted():
             try:
                 with suppress(Closed):
                     self.node(math.inf)
@@ -182,8 +211,9 @@ class Lifecycle:
                 last_failure = str(error)
                 start.attempted.set()
                 time.sleep(_RETRY_SECONDS)
-        if start.pid == os.getpid():
+        if is_wanted():
             self._background_start = None
+        if start.pid == os.getpid():
             start.attempted.set()
 
     def close(self) -> None:

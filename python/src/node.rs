@@ -11,7 +11,7 @@ use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
 use tidings::internal::shared::{SavedMap, has_whole_store, saved_map};
 use tidings::internal::{
-    found_on_own_machine, is_same_machine, restore_key_files, set_rate_limit_head_start,
+    expects_other_machine, found_on_own_machine, restore_key_files, set_rate_limit_head_start,
 };
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
@@ -81,13 +81,6 @@ pub(crate) fn start(
     Ok(Future::new(async { started.await.map_err(|error: Error| to_exception(error)) }))
 }
 
-async fn has_other_machine(node: &tidings::Node) -> Result<bool, Error> {
-    let is_elsewhere = |member: &tidings::Member| {
-        member.standing != MemberState::Departed && !is_same_machine(member.address.ip(), node.address().ip())
-    };
-    Ok(node.members().await?.iter().any(is_elsewhere))
-}
-
 impl Node {
     fn check_writable(&self) -> PyResult<()> {
         if self.has_data_dir { Ok(()) } else { Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM)) }
@@ -138,7 +131,7 @@ impl Node {
                 Some(value) => node.shared()?.set(&key, value).await?,
                 None => node.shared()?.delete(&key).await?,
             };
-            Ok(write.confirmed_or_alone().await? || !has_other_machine(&node).await?)
+            Ok(write.confirmed_or_alone().await? || !expects_other_machine(&node).await?)
         })
     }
 
@@ -147,7 +140,7 @@ impl Node {
         self.call(async move |node| {
             for write in node.shared()?.delete_prefix(&prefix).await? {
                 if !write.confirmed_or_alone().await? {
-                    return Ok(!has_other_machine(&node).await?);
+                    return Ok(!expects_other_machine(&node).await?);
                 }
             }
             Ok(true)

@@ -1,9 +1,13 @@
 """Two hosts, of which one is switched off (docs/readiness.md)."""
 
+import os
 import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from harness import KEY, free_port, wait_until
+from harness import KEY, free_port, http_status, kill_group, start_group, wait_until, write_manual_programs
 
 
 @pytest.fixture
@@ -41,6 +45,57 @@ def test_host_without_keys_restarts_while_the_other_is_down(hosts, start_worker,
     wait_until(lambda: list(tmp_path.glob("host-1/**/empty-store")))
     for worker in hosts:
         worker.kill()
-    worker = start_worker(1)
-    worker.receive()
-    assert worker.run("node.counters.increment('logins', ttl=60).value") == 1
+    for name in ("first", "second"):
+        worker = start_worker(1)
+        worker.receive()
+        assert worker.run(f"node.counters.increment({name!r}, ttl=60).value") == 1
+
+
+def test_own_workers_do_not_confirm_after_a_lone_restart(hosts, start_worker):
+    assert hosts[0].run("node.set('color', 'red')") is True
+    for worker in hosts:
+        worker.kill()
+    workers = [start_worker(1), start_worker(1)]
+    for worker in workers:
+        worker.receive()
+    assert [worker.run("node.set('color', 'blue')") for worker in workers] == [False, False]
+
+
+@pytest.mark.slow
+def test_limiter_without_keys_survives_a_reload_and_a_reboot_alone(cleanup, tmp_path):
+    write_manual_programs()
+    Path("app.py").write_text("import cluster\nfrom login import app\n")
+    port = free_port()
+    seeds = [f"127.0.0.{host}:{port}" for host in (1, 2)]
+    http_ports = [free_port(), free_port()]
+
+    def boot(host):
+        settings = {"DATA_DIR": f"host-{host}", "LISTEN": seeds[host], "SEEDS": ",".join(seeds), "KEY": KEY}
+        command = f"gunicorn --workers 4 --bind 127.0.0.1:{http_ports[host]} app:app"
+        server = start_group(command.split(), env={f"SHOP_{name}": value for name, value in settings.items()})
+        cleanup.callback(kill_group, server)
+        return server
+
+    def assert_limits(client):
+        started_at = time.monotonic()
+        assert wait_until(lambda: http_status(http_ports[0], "/login", client)) == 200
+        print(f"served {client} after {time.monotonic() - started_at:.1f} s")
+        statuses = [http_status(http_ports[0], "/login", client) for _ in range(20)]
+        print(f"limited it after {time.monotonic() - started_at:.1f} s, and admitted {1 + statuses.count(200)}")
+        assert set(statuses) == {200, 429}
+
+    def workers(server):
+        return set(Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split())
+
+    server, other = boot(0), boot(1)
+    with ThreadPoolExecutor() as pool:
+        assert set(pool.map(lambda port: wait_until(lambda: http_status(port, "/login")), http_ports)) == {200}
+    wait_until(lambda: list(tmp_path.glob("host-0/**/empty-store")))
+    os.killpg(other.pid, signal.SIGSTOP)
+    old_workers = workers(server)
+    server.send_signal(signal.SIGHUP)
+    wait_until(lambda: old_workers.isdisjoint(workers(server)))
+    assert_limits("127.0.0.8")
+    kill_group(server)
+    boot(0)
+    assert_limits("127.0.0.9")

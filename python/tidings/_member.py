@@ -269,8 +269,9 @@ class Member:
         """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
         assert self._slot
         loaded_slot = self._slot.number if node.has_loaded_keys else None
-        vacant_slots = [slot for slot in self._directory.slots() if slot not in peers and slot != loaded_slot]
-        failures = [wait(node.merge_saved(self._directory.data_dir(slot))) for slot in vacant_slots]
+        # A running node passes on its keys, but only its slot shows that there are none.
+        slots = [slot for slot in self._directory.slots() if slot not in peers or self._directory.has_empty_store(slot)]
+        failures = [wait(node.merge_saved(self._directory.data_dir(slot))) for slot in slots if slot != loaded_slot]
         self._damage = [
             f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "
             "go on without them, and then restart"

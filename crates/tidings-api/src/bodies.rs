@@ -433,6 +433,9 @@ pub struct StatusBody {
     /// Whether the node hears from none of the members that it expects.
     #[serde(default)]
     pub cut_off: bool,
+    /// Present once the node has been asked to leave.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
     /// Present until the node has the counts of the expiring counters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_counts: bool,
@@ -719,6 +722,7 @@ impl StatusBody {
             departed: status.departed,
             joined: status.joined,
             cut_off: false,
+            stopping: false,
             awaits_counts: false,
             converged: status.converged,
             digest: status.digest,

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tidings::internal::shared::{SavedMap, saved_map};
 use tidings_api::error::{CliError, ExitKind};
@@ -23,12 +22,10 @@ use crate::http::state::AppState;
 use crate::http::{BindError, ConnectionTracker, Listeners};
 use crate::services::{ServiceCatalog, ServiceRegistry};
 pub(crate) use dns_catalog::DnsCatalog;
-use new_cluster::NewClusterCheck;
 use watchable_catalog::CatalogView;
 
 mod definition_sync;
 mod dns_catalog;
-mod new_cluster;
 mod request_handlers;
 mod watchable_catalog;
 mod write_handlers;
@@ -43,7 +40,6 @@ struct BoundConsulListener {
     api_address: ApiAddress,
     datacenter: String,
     serves_kv: bool,
-    gossip_interval: Duration,
 }
 
 /// The state shared by all Consul API request handlers.
@@ -55,8 +51,8 @@ pub(crate) struct ConsulApi {
     catalog_view: CatalogView,
     /// Whether the shared keys are served under `kv/`.
     serves_kv: bool,
-    /// `None` if the agent does not serve `kv/`, or if its disk is no evidence of a new cluster.
-    new_cluster_check: Option<NewClusterCheck>,
+    /// Whether the agent has a disk, on which it found no shared keys.
+    never_saved_keys: bool,
     reload_sender: mpsc::Sender<ReloadRequest>,
     /// The warnings that are in the log already.
     logged_warnings: Mutex<BTreeSet<String>>,
@@ -114,7 +110,6 @@ impl ConsulListener {
             api_address,
             datacenter,
             serves_kv: config.serves_consul_kv,
-            gossip_interval: config.gossip_interval,
         })))
     }
 
@@ -134,8 +129,7 @@ impl ConsulListener {
         definitions: &DefinitionDirectory,
         reload_sender: mpsc::Sender<ReloadRequest>,
     ) -> Option<Arc<ConsulApi>> {
-        let BoundConsulListener { listeners, connections, datacenter, serves_kv, gossip_interval, .. } =
-            self.0?;
+        let BoundConsulListener { listeners, connections, datacenter, serves_kv, .. } = self.0?;
         let (node, registry, catalog) = state.node_registry_and_catalog();
         let never_saved_keys = matches!(saved_map(node), Ok(SavedMap::Absent));
         let consul = Arc::new(ConsulApi {
@@ -144,8 +138,7 @@ impl ConsulListener {
             catalog_view: CatalogView::new(node.clone(), &datacenter),
             datacenter,
             serves_kv,
-            new_cluster_check: (serves_kv && never_saved_keys)
-                .then(|| NewClusterCheck::spawn(node, gossip_interval)),
+            never_saved_keys,
             app_state: Arc::clone(state),
             reload_sender,
             logged_warnings: Mutex::default(),

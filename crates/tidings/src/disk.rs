@@ -76,6 +76,8 @@ const DEPARTED_NAMES_FILE: &str = "departed";
 const GONE_SEEDS_FILE: &str = "gone-seeds";
 /// An empty file that stands for a whole store without any shared key.
 pub(crate) const EMPTY_STORE_FILE: &str = "empty-store";
+/// An empty file that shows that no run has finished its start since the state was lost or first saved.
+const STARTING_FILE: &str = "starting";
 const NODE_LIST_TEMP_FILE: &str = "peers.new";
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The bytes to reserve for encoding overhead each time a set of changes is appended to the journal. The
@@ -141,6 +143,8 @@ pub(crate) struct SavedPeers {
     pub(crate) gone_seeds: Vec<SocketAddr>,
     /// Whether this node has agreed with its peers that there are no shared keys.
     pub(crate) has_empty_store: bool,
+    /// Whether this node began without saved state, and has yet to get back what its cluster knows.
+    pub(crate) is_starting: bool,
 }
 
 /// The decoded contents of the newest intact slot (one of the two files that hold the full state).
@@ -208,6 +212,7 @@ impl<S: StateFormat> Disk<S> {
             departed: disk.load_node_names(DEPARTED_NAMES_FILE, &mut damage),
             gone_seeds: disk.load_addresses(GONE_SEEDS_FILE, &mut damage).map_err(data_dir_error)?,
             has_empty_store: !disk.files.is_missing(EMPTY_STORE_FILE),
+            is_starting: !disk.files.is_missing(STARTING_FILE),
         };
         disk.create_missing_files().map_err(data_dir_error)?;
         Ok((disk, RecoveredState { saved_state: saved, peers, damage }))
@@ -385,7 +390,13 @@ impl<S: StateFormat> Disk<S> {
             self.files.remove(EMPTY_STORE_FILE)?;
         }
         self.save_node_names(MEMBER_NAMES_FILE, &peers.members)?;
-        self.save_addresses(PEER_ADDRESSES_FILE, &peers.addresses)
+        self.save_addresses(PEER_ADDRESSES_FILE, &peers.addresses)?;
+        if peers.is_starting { Ok(()) } else { self.files.remove(STARTING_FILE) }
+    }
+
+    /// Sets [`SavedPeers::is_starting`]. Call this before the first save of the state.
+    pub(crate) fn mark_as_starting(&self) -> io::Result<()> {
+        self.files.write(STARTING_FILE, 0, b"").and_then(|()| self.files.sync_directory())
     }
 
     /// Saves the addresses of other nodes.

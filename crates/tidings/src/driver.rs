@@ -61,6 +61,7 @@ use self::network_io::{NetworkIo, SocketId};
 use self::pending_replies::PendingReplies;
 use self::persistence::Persistence;
 use self::seed_retry_socket::SeedRetrySocket;
+use crate::membership::life_cycle_state::LifeCycle;
 use crate::membership::missing_members::MissingMemberSync;
 use crate::shared::unheard_seed::SeedCheck;
 
@@ -252,7 +253,6 @@ impl Driver {
         self.stats.expects_other_nodes = expects_others;
         self.stats.gone_seeds = peers.gone_seeds.iter().copied().collect();
         self.may_be_last_member = !peers.gone_seeds.is_empty() && !expects_others;
-        self.stats.life_cycle.remembered_addresses.clone_from(&peers.addresses);
         if peers.has_empty_store {
             self.core.load_empty_shared_store(self.clock.now());
         }
@@ -260,10 +260,8 @@ impl Driver {
         self
     }
 
-    /// A node without saved state that `is_reachable` from other machines may have lost its disk.
-    pub(crate) fn with_previous_run(mut self, has_run_before: bool, is_reachable: bool) -> Self {
-        self.stats.life_cycle.is_searching = !has_run_before && is_reachable;
-        self.stats.has_run_before = has_run_before;
+    pub(crate) fn with_life_cycle(mut self, life_cycle: LifeCycle) -> Self {
+        self.stats.life_cycle = life_cycle;
         self
     }
 

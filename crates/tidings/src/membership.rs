@@ -14,7 +14,7 @@ pub(crate) mod join_probes;
 pub(crate) mod join_status;
 mod join_waiters;
 mod last_member;
-mod life_cycle;
+pub(crate) mod life_cycle;
 pub(crate) mod life_cycle_state;
 pub(crate) mod live_keys;
 pub(crate) mod live_nodes;

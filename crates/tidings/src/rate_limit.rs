@@ -147,17 +147,15 @@ impl RateLimit {
         if let Some(existing) = node.rate_limits().find_and_set_rate(name, per_second) {
             return Ok(existing);
         }
-        // Before it has joined, a node cannot tell whether it is the only one.
-        let status = node.inspect_state(|view| view.status_without_digest()).await?;
-        let has_nobody_to_contact = node.inspect_state(|view| view.has_nobody_to_contact()).await?;
-        let is_alone = (status.joined || has_nobody_to_contact) && status.live + status.unreachable == 1;
+        let (is_alone, [(_, live_count), ..]) =
+            node.inspect_state(|view| (view.is_only_member(), view.core.member_counts())).await?;
         let uptime = node.inspect_state(|view| view.now.moment.since(Moment::default())).await?;
         let last_use_file = if is_alone { node.rate_limits().load_last_use_file(node).await? } else { None };
         let rng_seed = node.next_rng_seed();
         let task_signal = node.rate_limits().ensure_sync_task(node);
         let mut quota = Quota::new(per_second, rng_seed, is_alone, task_signal.now());
         let uptime = uptime.saturating_add(node.rate_limits().lock().head_start);
-        quota.set_uptime(uptime, status.live, task_signal.now());
+        quota.set_uptime(uptime, live_count, task_signal.now());
         if let Some(seconds) = last_use_file.as_ref().and_then(|file| file.idle_seconds(name)) {
             quota.set_idle_seconds(seconds);
         }

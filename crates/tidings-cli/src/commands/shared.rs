@@ -225,9 +225,11 @@ fn export(args: &PrefixArgs, allows_stale: bool) -> Result<(), CliError> {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
         return Err(CliError::new(ExitKind::Unavailable, format!("the export may lack keys: {reason}"), fix));
     }
-    let fetch_status =
-        || output::parse_response::<StatusBody>(&new_client(&args.client_args)?.get("/v1/status")?);
-    if list.warning.is_some() && !allows_stale && fetch_status()?.cut_off {
+    let status: StatusBody = output::parse_response(&new_client(&args.client_args)?.get("/v1/status")?)?;
+    if status.stopping {
+        return Err(CliError::new(ExitKind::Unavailable, "the agent is stopping", "export at another agent"));
+    }
+    if status.cut_off && !allows_stale {
         let fix = "export at another agent, remove the machines that are gone for good, or pass --stale";
         return Err(CliError::new(ExitKind::Unavailable, "the export may be out of date", fix));
     }

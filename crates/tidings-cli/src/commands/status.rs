@@ -198,6 +198,7 @@ mod tests {
             version: "0.1.0".to_owned(),
             joined: true,
             cut_off: false,
+            stopping: false,
             awaits_counts: false,
             extra_workers: 0,
             gossip: ([127, 0, 0, 1], 8434).into(),

@@ -173,7 +173,7 @@ impl ConsulApi {
             return Err(no_leader_response(NOT_JOINED_REASON));
         }
         if let Some(node) = read_request.node_name().filter(|_| is_empty)
-            && self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_missing(node))
+            && self.catalog.life_cycle().await.is_ok_and(|status| status.is_missing(node))
         {
             return Err(no_leader_response("that node has been missing since this agent started"));
         }

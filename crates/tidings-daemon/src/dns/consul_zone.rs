@@ -86,7 +86,7 @@ impl ConsulResolver<'_> {
         if let Some(address) = address {
             return Ok(DnsLookupResult::Records(vec![DnsRecord::Address(address)]));
         }
-        if !is_complete || self.server.catalog.state_gaps().await?.is_missing(node) {
+        if !is_complete || self.server.catalog.life_cycle().await?.is_missing(node) {
             return Ok(DnsLookupResult::NotReady);
         }
         let has_subdomains =

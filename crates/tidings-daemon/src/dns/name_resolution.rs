@@ -65,7 +65,7 @@ impl DnsServer {
             }
             // NXDOMAIN would make a proxy drop the servers of a missing member, which may be running.
             DnsLookupResult::NoSuchName if !self.served_names.contains(&key) => {
-                if !self.catalog.state_gaps().await.is_ok_and(|gaps| gaps.is_empty()) {
+                if !self.catalog.life_cycle().await.is_ok_and(|status| status.is_complete()) {
                     return DnsLookupResult::NotReady;
                 }
             }
@@ -164,7 +164,7 @@ impl DnsServer {
         else {
             return Ok(if nodes.keys().any(|node| is_subdomain_of(node.as_str(), name)) {
                 DnsLookupResult::NO_DATA
-            } else if directory.has_joined() && !self.catalog.state_gaps().await?.is_missing(name) {
+            } else if directory.has_joined() && !self.catalog.life_cycle().await?.is_missing(name) {
                 DnsLookupResult::NoSuchName
             } else {
                 DnsLookupResult::NotReady

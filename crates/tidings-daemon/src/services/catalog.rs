@@ -8,7 +8,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use tidings::internal::{DirectoryReader, DirectorySubscription, status_without_digest};
+use tidings::internal::{
+    DirectoryReader, DirectorySubscription, LifeCycleStatus, life_cycle, status_without_digest,
+};
 use tidings::services::{
     Balancer, BalancingStrategy, Directory, Instance, Label, LookupState, Membership, ServiceName,
     ZonePreference,
@@ -65,28 +67,8 @@ impl NotReadyError {
     }
 }
 
-/// What this agent knows that it lacks of the cluster's state.
-#[derive(Debug)]
-pub(crate) struct StateGaps {
-    pub(crate) has_joined: bool,
-    /// The members from before the restart whose state has not arrived.
-    pub(crate) missing: Vec<String>,
-}
-
-impl StateGaps {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.has_joined && self.missing.is_empty()
-    }
-
-    pub(crate) fn is_missing(&self, name: &str) -> bool {
-        self.missing.iter().any(|missing| missing.eq_ignore_ascii_case(name))
-    }
-}
-
-/// How long contact with the cluster is assumed to last, so that a busy publisher does not ask for each message.
-const CONTACT_CACHE_TIME: Duration = Duration::from_millis(250);
-/// How long the state is assumed to stay complete. A peer can report a missing member after the join.
-const COMPLETENESS_CACHE_TIME: Duration = Duration::from_millis(250);
+/// How long a node that is in contact and misses nobody is assumed to stay so. A busy client then rarely waits for it.
+const LIFE_CYCLE_CACHE_TIME: Duration = Duration::from_millis(250);
 
 /// The service instances of all nodes, as far as this agent knows them.
 #[derive(Debug)]
@@ -98,10 +80,8 @@ pub struct ServiceCatalog {
     /// Whether the node has been asked to leave. This is set before the node drains its instances, and so
     /// before the [`LookupState`] shows it.
     is_leaving: watch::Sender<bool>,
-    /// When there were last no [`StateGaps`].
-    complete_at: Mutex<Option<Instant>>,
-    /// This is wall-clock time, because an `Instant` stands still while the machine is suspended.
-    in_contact_at: Mutex<Option<SystemTime>>,
+    /// The time is that of the wall clock, because an `Instant` stands still while the machine is suspended.
+    cached_life_cycle: Mutex<Option<(SystemTime, LifeCycleStatus)>>,
     reader: OnceCell<DirectoryReader>,
     balancers: Mutex<BalancerCache<(ServiceName, BalancingStrategy, InstanceFilter), Balancer>>,
 }
@@ -112,8 +92,7 @@ impl ServiceCatalog {
             node,
             ready_without_join_at: OnceLock::new(),
             is_leaving: watch::Sender::new(false),
-            complete_at: Mutex::new(None),
-            in_contact_at: Mutex::new(None),
+            cached_life_cycle: Mutex::new(None),
             reader: OnceCell::new(),
             balancers: Mutex::new(BalancerCache::new()),
         })
@@ -147,29 +126,17 @@ impl ServiceCatalog {
         Ok(status.joined || has_waited && !status.joining)
     }
 
-    pub(crate) async fn state_gaps(&self) -> Result<StateGaps, Error> {
-        let complete_at = *self.complete_at.lock().await;
-        if complete_at.is_some_and(|at| at.elapsed() < COMPLETENESS_CACHE_TIME) {
-            return Ok(StateGaps { has_joined: true, missing: Vec::new() });
+    pub(crate) async fn life_cycle(&self) -> Result<LifeCycleStatus, Error> {
+        let mut cached = self.cached_life_cycle.lock().await;
+        if let Some((at, status)) = &*cached
+            && at.elapsed().is_ok_and(|age| age < LIFE_CYCLE_CACHE_TIME)
+        {
+            return Ok(status.clone());
         }
-        let has_joined = complete_at.is_some() || self.node.membership().await?.has_joined();
-        let missing = self.node.missing_members().await?.iter().map(ToString::to_string).collect();
-        let gaps = StateGaps { has_joined, missing };
-        if gaps.is_empty() {
-            *self.complete_at.lock().await = Some(Instant::now());
-        }
-        Ok(gaps)
-    }
-
-    /// Returns whether the node has not joined its cluster, or has lost contact with all its peers.
-    pub(crate) async fn is_cut_off(&self) -> Result<bool, Error> {
-        let mut in_contact_at = self.in_contact_at.lock().await;
-        if in_contact_at.and_then(|at| at.elapsed().ok()).is_none_or(|age| age >= CONTACT_CACHE_TIME) {
-            let state = self.node.membership().await?.state();
-            *in_contact_at =
-                matches!(state, LookupState::Normal | LookupState::Stopping).then(SystemTime::now);
-        }
-        Ok(in_contact_at.is_none())
+        let status = life_cycle(&self.node).await?;
+        *cached =
+            (status.is_complete() && status.is_in_contact()).then(|| (SystemTime::now(), status.clone()));
+        Ok(status)
     }
 
     /// Returns whether the node was cut off in its latest gossip round. Only the first call waits for the driver.

@@ -25,6 +25,7 @@ use crate::encryption;
 use crate::encryption::key_file::KeySource;
 use crate::encryption::mode::Encryption;
 use crate::error::Error;
+use crate::membership::life_cycle_state::LifeCycle;
 use crate::net::socket_address_family;
 use crate::node::Node;
 use crate::readers::events;
@@ -119,7 +120,6 @@ impl Builder {
         let address = choose_advertised_address(&self.advertise, bound_address)?;
         let is_loopback_only = self.is_loopback_only([bound_address, address]);
         self.require_key(is_loopback_only)?;
-        let is_reachable = self.is_reachable_from_other_machines(address);
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
         let (disk, recovered) = self.open_data_dir(&name).await?;
@@ -129,13 +129,14 @@ impl Builder {
             encryption::load_encryptor(self.active_key_source().as_ref(), &mut config, clock.now().wall)
                 .await?;
         let installation = self.enter_installation(encryption.as_ref(), is_loopback_only)?;
-        let RecoveredState { saved_state, peers, damage } = recovered;
+        let RecoveredState { saved_state, mut peers, damage } = recovered;
+        let has_intact_state = saved_state.is_some() && damage.lost_write_warnings().is_empty();
+        let life_cycle = self.begin_life_cycle(&mut peers, has_intact_state, address);
         let rng_seed = choose_rng_seed(self.rng_seed, self.network.is_some(), &name).map_err(bind_error)?;
         let fault_injector = FaultInjector::from_loss_rate(self.packet_loss, rng_seed)?;
         let seed_addresses =
             if has_seeds { seeds::wait_for_initial_addresses(&mut resolved_seeds).await } else { Vec::new() };
         let cluster = config.cluster.clone();
-        let has_intact_state = saved_state.is_some() && damage.lost_write_warnings().is_empty();
         let identity = Identity { name: name.clone(), address, saved: saved_state };
         let mut core = self.create_core(config, identity, rng_seed, clock.now(), &peers)?;
         let contact_points = ContactPoints {
@@ -173,7 +174,7 @@ impl Builder {
             .with_installation(installation)
             .with_damage_report(damage)
             .with_previous_peers(peers, self.expects_other_nodes)
-            .with_previous_run(has_intact_state, is_reachable)
+            .with_life_cycle(life_cycle)
             .with_own_instances(self.serves_own_instances)
             .with_fault_injector(fault_injector)
             .with_local_address(local_address)
@@ -246,8 +247,24 @@ impl Builder {
         Ok(diagnosis)
     }
 
-    fn is_reachable_from_other_machines(&self, address: SocketAddr) -> bool {
-        self.network.as_ref().map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes)
+    /// Takes in what the data directory says about the previous run, and drops the `peers` that are not to be remembered.
+    fn begin_life_cycle(
+        &self,
+        peers: &mut SavedPeers,
+        has_intact_state: bool,
+        address: SocketAddr,
+    ) -> LifeCycle {
+        let is_reachable = self
+            .network
+            .as_ref()
+            .map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes);
+        let has_run_before = has_intact_state && !peers.is_starting;
+        let life_cycle = LifeCycle::new(has_run_before, is_reachable, peers.addresses.clone());
+        if !self.remembers_peers {
+            let SavedPeers { has_empty_store, is_starting, .. } = *peers;
+            *peers = SavedPeers { has_empty_store, is_starting, ..SavedPeers::default() };
+        }
+        life_cycle
     }
 
     fn create_core(
@@ -364,9 +381,9 @@ impl Builder {
         let (disk, mut recovered) =
             resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
-        if !self.remembers_peers {
-            recovered.peers =
-                SavedPeers { has_empty_store: recovered.peers.has_empty_store, ..SavedPeers::default() };
+        if recovered.saved_state.is_none() {
+            disk.mark_as_starting().map_err(|source| Error::DataDir { path: dir.to_owned(), source })?;
+            recovered.peers.is_starting = true;
         }
         Ok((Some(disk), recovered))
     }

@@ -90,8 +90,8 @@ pub(crate) struct DriverStats {
     /// The nodes that had left just before this node restarted, or that only its peers remember. They can be
     /// missing, but no start waits for them.
     pub(crate) previously_departed: BTreeSet<NodeName>,
-    /// Whether the data directory had this node's saved state at startup.
-    pub(crate) has_run_before: bool,
+    /// The missing workers that were removed with another one of their machine.
+    pub(crate) removed_workers: BTreeSet<NodeName>,
     /// Whether the data directory named any member at startup.
     pub(crate) has_loaded_members: bool,
     /// The other nodes that save their keys and peers. A node's own description of that ends when it leaves.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// The files that a node writes in its data directory.
 #[cfg(unix)]
-const NODE_FILES: [&str; 13] = [
+const NODE_FILES: [&str; 14] = [
     "state-0",
     "state-1",
     "journal",
@@ -17,6 +17,7 @@ const NODE_FILES: [&str; 13] = [
     "departed",
     "gone-seeds",
     "empty-store",
+    "starting",
     "lock",
     "installation",
     "rate-limits",

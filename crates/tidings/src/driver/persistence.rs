@@ -417,6 +417,8 @@ impl StateSaver<'_> {
         members.sort_unstable();
         just_departed.sort_unstable();
         let peers = SavedPeers {
+            is_starting: self.persistence.saved_peers.is_starting
+                && !self.stats.life_cycle.has_finished_start(!members.is_empty(), now),
             addresses: self.core.peer_addresses(MAX_SAVED_PEERS),
             members,
             departed: just_departed,

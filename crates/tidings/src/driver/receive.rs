@@ -198,6 +198,7 @@ impl Driver {
                 if let Some(exchange) = answered_exchange {
                     self.stats.seed_attempts.on_exchange_answered(exchange);
                     self.stats.has_seed_news = true;
+                    self.on_peer_answered(sender);
                 }
             }
             Ok(None) => {}

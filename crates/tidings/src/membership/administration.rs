@@ -93,14 +93,15 @@ impl Node {
     }
 }
 
-/// Returns whether a missing member may be running, because it had not left.
-pub async fn may_miss_running_member(node: &Node) -> Result<bool, Error> {
-    node.inspect_state(|view| view.expected_missing_count() > 0).await
+/// Returns `web-1a2b3c` for the Python worker `web-1a2b3c-0`. Of a missing member, only the name is known.
+fn host_of_worker(name: &NodeName) -> Option<&str> {
+    let (host, slot) = name.as_str().rsplit_once('-')?;
+    let (_, tag) = host.rsplit_once('-')?;
+    let is_tag = tag.len() == 6 && tag.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (is_tag && slot.parse::<u16>().is_ok()).then_some(host)
 }
 
 impl Driver {
-    /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
-    /// node's restart that has not been seen since.
     /// Removes the unreachable Python workers of the machine with this `address`.
     fn remove_workers(&mut self, now: Time, address: Option<SocketAddr>) {
         let Some(address) = address else { return };
@@ -118,6 +119,8 @@ impl Driver {
         }
     }
 
+    /// Removes a node that is no longer live from the cluster. The node may also be a member from before this
+    /// node's restart that has not been seen since.
     fn remove_node(&mut self, now: Time, name: &NodeName) -> Result<RemovedNode, Error> {
         let address = self.core.address_and_generation(name).map(|(address, _)| address);
         let result = self.core.remove(now, name);
@@ -126,10 +129,14 @@ impl Driver {
             self.on_node_removed(address);
         }
         if matches!(result, Err(RemoveError::Unknown { .. }))
-            && self.stats.missing_previous_members.contains(name)
+            && (self.stats.missing_previous_members.contains(name)
+                || self.stats.removed_workers.contains(name))
         {
             // No node has known this member since the restart, so the list of missing members is its only
             // trace.
+            let host = host_of_worker(name);
+            let is_on_host = |missing: &mut NodeName| host.is_some() && host_of_worker(missing) == host;
+            self.stats.removed_workers.extend(self.stats.missing_previous_members.extract_if(.., is_on_host));
             self.stats.missing_previous_members.retain(|missing| missing != name);
             let departed = &self.stats.previously_departed;
             self.stats.remembers_peers &=
@@ -163,6 +170,7 @@ impl Driver {
         };
         self.stats.seeds.clone_from(&resolved_seeds);
         self.stats.has_seed_news = true;
+        self.stats.life_cycle.on_seeds_changed();
         let addresses =
             resolved_seeds.as_ref().map_or_else(Vec::new, |receiver| receiver.borrow().addresses());
         self.contact_points.resolved = resolved_seeds;

@@ -88,7 +88,7 @@ impl DriverStateView<'_> {
 
     /// Returns whether a seed may be a floating address from another machine, whose cluster has yet to contact it.
     fn may_have_inherited_a_seed(&self, seeds: &ResolvedSeeds) -> bool {
-        !self.stats.has_run_before
+        !self.stats.life_cycle.has_run_before
             && self.core.heartbeat() < INHERITED_SEED_ROUNDS
             && seeds.seeds.iter().any(|(_, addresses)| !addresses.contains(&self.core.address()))
     }

@@ -1,20 +1,86 @@
 //! Gathers what decides the node's state (docs/readiness.md), and passes the result on to the core.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
+use std::time::Duration;
 
 use tidings_core::internal::{ContactState, is_same_machine};
-use tidings_core::{Heartbeat, Member, UnresponsiveNodes};
-use tidings_services::{Isolation, LookupState, decide_state};
+use tidings_core::{Heartbeat, Member, MemberState, NodeName, UnresponsiveNodes};
+use tidings_services::{Isolation, LookupState, NodeDescription, decide_state};
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
 use crate::error::Error;
-use crate::membership::life_cycle_state::LifeCycle;
+use crate::membership::life_cycle_state::{LifeCycle, MAX_TAKEOVER_DELAY};
 use crate::node::Node;
 use crate::services::shared_directory::WAKE_SETTLING_TIME;
 
-/// The last round in which a new founder, or a member that has restarted, only searches for its cluster.
-const SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
+/// How long a new founder, or a member that has restarted, only searches for its cluster.
+const SEARCH_INTERVALS: u32 = 5;
+const SEARCH_ROUNDS: Heartbeat = Heartbeat(SEARCH_INTERVALS as u64);
+
+/// The node's state, and what the node knows that it lacks.
+#[derive(Debug, Clone)]
+pub struct LifeCycleStatus {
+    /// The state that all features follow.
+    pub state: LookupState,
+    /// Whether the node has the members' keys.
+    pub has_joined: bool,
+    /// The members from before the restart whose state has not arrived.
+    pub missing: Vec<String>,
+}
+
+impl LifeCycleStatus {
+    /// Returns whether the node has joined, and misses no member.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.has_joined && self.missing.is_empty()
+    }
+
+    /// Returns whether the node is neither starting nor cut off.
+    #[must_use]
+    pub fn is_in_contact(&self) -> bool {
+        self.state != LookupState::Starting && !self.state.is_cut_off()
+    }
+
+    /// Returns whether `name` is a missing member, in any letter case.
+    #[must_use]
+    pub fn is_missing(&self, name: &str) -> bool {
+        self.missing.iter().any(|missing| missing.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Returns the state of `node`.
+pub async fn life_cycle(node: &Node) -> Result<LifeCycleStatus, Error> {
+    node.inspect_state(|view| LifeCycleStatus {
+        state: view.state(),
+        has_joined: view.has_joined(),
+        missing: view.missing_members().iter().map(NodeName::to_string).collect(),
+    })
+    .await
+}
+
+/// Returns whether no other node could ever confirm the shared writes of `node`.
+pub async fn is_only_participant(node: &Node) -> Result<bool, Error> {
+    node.inspect_state(|view| {
+        let has_peers = view.core.shared_status().is_some_and(|status| status.has_peers);
+        !has_peers && view.has_joined() && view.expected_missing_count() == 0
+    })
+    .await
+}
+
+/// Returns whether `node` expects a member on another machine, even one that is down.
+pub async fn expects_other_machine(node: &Node) -> Result<bool, Error> {
+    node.inspect_state(|view| view.knows_other_machine() || view.misses_other_machine()).await
+}
+
+/// Returns for how long after its join a cluster that `node` does not know may still contact it.
+pub async fn time_left_for_contact(node: &Node) -> Result<Duration, Error> {
+    node.inspect_state(|view| {
+        let search_time = view.core.config().interval * SEARCH_INTERVALS;
+        view.stats.life_cycle.joined_at.map_or(Duration::ZERO, |at| (at + search_time).since(view.now.moment))
+    })
+    .await
+}
 
 impl DriverStateView<'_> {
     /// Returns the node's state. This is cheap while the node is in contact.
@@ -44,7 +110,7 @@ impl DriverStateView<'_> {
             now,
             self.core.config().interval,
         );
-        let missing_count = self.expected_missing_count();
+        let missing_count = self.expected_missing_count().max(self.misses_other_machine().into());
         if !self.has_joined() {
             isolation.missing_count = if *has_restarted_alone { missing_count.max(1) } else { 0 };
         } else if missing_count > 0
@@ -56,18 +122,51 @@ impl DriverStateView<'_> {
     }
 
     /// Returns the number of missing members that had not left before this node's restart.
-    pub(crate) fn expected_missing_count(&self) -> usize {
+    fn expected_missing_count(&self) -> usize {
         self.missing_members().iter().filter(|name| !self.stats.previously_departed.contains(*name)).count()
     }
 
-    /// Returns whether a missing member may run on another machine. Its own address is unknown.
+    fn is_elsewhere(&self, ip: IpAddr) -> bool {
+        !is_same_machine(ip, self.core.address().ip())
+    }
+
+    fn knows_other_machine(&self) -> bool {
+        self.core.expected_peers().any(|peer| self.is_elsewhere(peer.ip))
+    }
+
+    /// Returns whether a member may run on a machine that this node has not met since its start.
     fn misses_other_machine(&self) -> bool {
-        let is_unexplained = |address: &SocketAddr| {
-            !is_same_machine(address.ip(), self.core.address().ip())
-                && !self.core.expected_peers().any(|peer| is_same_machine(peer.ip, address.ip()))
+        let remembers_other_machine = || {
+            self.stats.life_cycle.remembered_addresses.iter().any(|address| self.is_elsewhere(address.ip()))
         };
-        self.expected_missing_count() > 0
-            && self.stats.life_cycle.remembered_addresses.iter().any(is_unexplained)
+        if !self.stats.are_seeds_hosts {
+            return self.expected_missing_count() > 0 && remembers_other_machine();
+        }
+        // Workers remember no names, and a new one has only its seeds to go by.
+        !self.knows_other_machine() && (remembers_other_machine() || !self.unheard_seeds().names.is_empty())
+    }
+
+    /// Returns whether this node is the only one that its cluster has, as far as it can tell.
+    pub(crate) fn is_only_member(&self) -> bool {
+        (self.has_joined() || self.has_nobody_to_contact()) && self.core.expected_peers().next().is_none()
+    }
+
+    /// Returns how long the peers may take to return the counts that this node has lost, or `None` if they have none.
+    pub(crate) fn time_until_takeovers_are_known(&self) -> Option<Duration> {
+        let is_worker = |name: &NodeName| {
+            self.core.description_of(name).is_some_and(|value| NodeDescription::from_value(&value).python)
+        };
+        // The workers of a machine read each other's saved counts.
+        let shares_directory = |peer: &Member| {
+            !self.is_elsewhere(peer.address.ip()) && is_worker(&peer.name) && is_worker(self.core.name())
+        };
+        let LifeCycle { has_run_before, joined_at, .. } = self.stats.life_cycle;
+        let now = self.now.moment;
+        let members = self.core.members(now);
+        let mut peers =
+            members.iter().filter(|member| !member.is_self && member.standing == MemberState::Live);
+        (!has_run_before && !peers.all(shares_directory))
+            .then(|| (joined_at.unwrap_or(now) + MAX_TAKEOVER_DELAY).since(now))
     }
 
     /// Returns whether this node has been a member, and no node has answered its search.
@@ -109,6 +208,9 @@ impl Driver {
         if !is_state_due && reviewed_counts == Some(self.core.member_counts()) {
             return;
         }
+        let is_met = |ip| self.core.expected_peers().any(|peer| is_same_machine(peer.ip, ip));
+        self.stats.life_cycle.remembered_addresses.retain(|address| !is_met(address.ip()));
+        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
         let misses_other_machine = view.misses_other_machine();
         let is_alone = !has_joined && view.has_searched_in_vain();
         let life_cycle = &mut self.stats.life_cycle;
@@ -124,7 +226,10 @@ impl Driver {
             now.moment,
             self.core.config().interval,
         );
-        if is_state_due {
+        if std::mem::replace(&mut life_cycle.misses_other_machine, misses_other_machine)
+            != misses_other_machine
+            || is_state_due
+        {
             let is_cut_off =
                 DriverStateView { core: &self.core, now, stats: &self.stats }.state().is_cut_off();
             self.core.set_contact(now, ContactState { is_cut_off, misses_other_machine });

@@ -125,8 +125,7 @@ impl RateLimitSyncTask {
         limits: &RateLimitRegistry,
     ) -> Result<NodeCountForNewLimits, Error> {
         if !self.has_joined {
-            self.has_joined =
-                self.upgrade_node()?.inspect_state(|view| view.status_without_digest()).await?.joined;
+            self.has_joined = self.upgrade_node()?.inspect_state(|view| view.has_joined()).await?;
         }
         if !limits.active_limits().iter().any(|limit| limit.lock_state().needs_initial_share) {
             return Ok(NodeCountForNewLimits::NotNeeded);

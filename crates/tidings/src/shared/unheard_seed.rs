@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use tidings_core::{Heartbeat, MemberState, SharedError, Time};
+use tidings_core::internal::SimulatorHooks as _;
+use tidings_core::{Gossiper, Heartbeat, MemberState, NodeId, SharedError, Time};
 use tidings_services::NodeDescription;
 
 use crate::diagnostics::status_builder::DriverStateView;
@@ -27,6 +28,8 @@ pub(crate) struct SeedCheck {
     reviewed_in: Option<(Heartbeat, bool)>,
     /// The number of members, and the silent addresses, at the last retry.
     retried_with: (usize, BTreeSet<SocketAddr>),
+    /// The nodes that have answered, but whose own state had not arrived by then.
+    strangers: BTreeSet<NodeId>,
 }
 
 impl Driver {
@@ -41,6 +44,12 @@ impl Driver {
         self.publish_unheard_seeds(&[]);
     }
 
+    pub(crate) fn on_peer_answered(&mut self, peer: NodeId) {
+        if let Some(check) = self.seed_check.as_mut().filter(|check| check.strangers.len() < MAX_SEEDS) {
+            check.strangers.extend(Some(peer).filter(|id| !has_state_of(&self.core, *id)));
+        }
+    }
+
     pub(crate) fn review_seeds_if_due(&mut self) {
         let Some(check) = &mut self.seed_check else { return };
         let Err(obstacle) = self.core.check_shared_ready() else { return self.end_seed_check() };
@@ -50,6 +59,8 @@ impl Driver {
         if std::mem::replace(&mut check.reviewed_in, circumstances) == circumstances && !has_news {
             return;
         }
+        check.strangers.retain(|id| !has_state_of(&self.core, *id));
+        let has_strangers = !check.strangers.is_empty();
         if self.core.shared_status().is_some_and(|status| status.is_holder)
             || awaits_only_seeds
                 && self.core.descriptions().values().any(|value| NodeDescription::from_value(value).founder)
@@ -63,7 +74,9 @@ impl Driver {
         names.truncate(MAX_SEEDS);
         if names.is_empty() {
             // A seed has not really answered until it is known whether it has the keys. Peers rely on this too.
-            self.stats.has_seed_news = self.core.may_miss_shared_holder();
+            self.stats.has_seed_news = has_strangers
+                || self.core.may_miss_shared_holder()
+                || self.core.expected_peers().any(|peer| peer.is_live && !has_state_of(&self.core, peer.id));
             if self.stats.has_seed_news || matches!(obstacle, SharedError::NotReady { .. }) {
                 return;
             }
@@ -114,6 +127,11 @@ impl Driver {
             publish_own_description(&mut self.core, self.clock.now(), &self.own_description);
         }
     }
+}
+
+/// Every node writes its description first, so an empty replica is one that has not arrived.
+fn has_state_of(core: &Gossiper, node: NodeId) -> bool {
+    core.replica(node).is_some_and(|replica| replica.max_version().0 > 0)
 }
 
 /// Returns a seed that has never answered a live peer, with the name of that peer. Call it once this node's own seeds

@@ -2,14 +2,12 @@
 
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use futures_util::FutureExt as _;
 use tidings::internal::shared::{SharedScope, SharedStore, peek};
+use tidings::internal::time_left_for_contact;
 use tidings_consul::{KvRequest, ReadRequest};
-use tokio::time::Instant;
 
 use super::{json_response, kv_path};
 use crate::consul::ConsulApi;
-use crate::consul::new_cluster::NewClusterCheck;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::server::consul::plain_text_error_response;
 use crate::http::state::shared_access::{
@@ -77,12 +75,18 @@ impl ConsulApi {
     /// Reads the store. Clients take 404 for an empty configuration, so a store that was never written is an error
     /// unless the cluster is known to be new.
     async fn read_unless_lost(&self) -> Result<SharedRead, Problem> {
-        let read = match &self.new_cluster_check {
-            Some(check) => self.read_once_checked(check).await?,
-            None => self.app_state.read_shared().await?,
-        };
+        let mut read = self.app_state.read_shared().await?;
+        if read.store.is_empty() && self.never_saved_keys {
+            // A 404 has no room for a warning, so a cluster that the seeds do not know gets time to make contact.
+            let wait = time_left_for_contact(&self.app_state.node).await?;
+            if !wait.is_zero() {
+                let shared = self.app_state.node.shared()?;
+                self.app_state.block_on_shared(wait, shared.changed("", read.store.prefix_index(""))).await?;
+                read = self.app_state.read_shared().await?;
+            }
+        }
         if read.store.is_empty() {
-            if self.new_cluster_check.is_none() {
+            if !self.never_saved_keys {
                 let detail = "this node knows of no shared key, and has no data directory or one with an unusable \
                               map, so it cannot tell a new cluster from a lost store";
                 let fix = "start a node that has the keys, or import a backup; only if the cluster is new, \
@@ -95,32 +99,6 @@ impl ConsulApi {
             );
         }
         Ok(read)
-    }
-
-    /// Reads the store, and returns one that was never written only once `check` has found the cluster new.
-    async fn read_once_checked(&self, check: &NewClusterCheck) -> Result<SharedRead, Problem> {
-        let deadline = check.deadline();
-        let mut has_waited = false;
-        loop {
-            let is_new = check.is_new();
-            let read = self.app_state.read_shared().await;
-            match &read {
-                Ok(SharedRead { store, .. }) if is_new || !store.is_empty() => return read,
-                Ok(_) if !has_waited => {}
-                Ok(_) => {
-                    let detail = "this node knows of no shared key, but has only just met its cluster";
-                    return Err(Problem::new(
-                        ProblemKind::SharedKeysUnknown,
-                        detail,
-                        "try again in a few seconds",
-                    ));
-                }
-                Err(_) => return read,
-            }
-            let wait = deadline.saturating_duration_since(Instant::now());
-            self.app_state.block_on_shared(wait, check.ended().map(Ok)).await?;
-            has_waited = true;
-        }
     }
 
     async fn read_kv(&self, request: &KvRequest, uri: &Uri) -> Result<Response, Problem> {

@@ -10,6 +10,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidings::internal::life_cycle;
 use tidings::internal::shared::default_cluster_warning;
 use tidings::{Member, MemberState};
 use tidings_api::bodies::shared_keys::SharedStatusBody;
@@ -44,16 +45,19 @@ pub(crate) async fn get_status(State(state): State<Arc<AppState>>) -> Result<Jso
     let maintenance = maintenance_body(&state.node).await?;
     let shared = state.node.shared()?.status().await?;
     let shared_body = SharedStatusBody::new(&shared, state.accepts_shared_writes);
+    let life_cycle = life_cycle(&state.node).await?;
     let uptime = state.started_at.elapsed();
     let mut body = StatusBody {
         maintenance: maintenance.maintenance,
         unanswered: one_way_nodes,
-        missing: state.catalog.state_gaps().await?.missing,
+        missing: life_cycle.missing,
         loopback: state.loopback_notice(),
-        cut_off: state.node.membership().await?.state().is_cut_off(),
+        cut_off: life_cycle.state.is_cut_off(),
+        stopping: state.is_leaving(),
         awaits_counts: !state.has_counts(),
         ..StatusBody::new(status, &hosts, &state.api_address, seeds.collect(), warnings, uptime, shared_body)
     };
+    body.converged &= !body.stopping;
     if shared.is_holder && !body.encrypted {
         body.notes.extend(default_cluster_warning(&body.cluster).map(str::to_owned));
     }
@@ -102,7 +106,7 @@ pub(crate) async fn list_keys(
     filter.nodes.validate()?;
     let prefix = filter.key.as_ref().filter(|key| key.starts_with(&filter.prefix)).unwrap_or(&filter.prefix);
     let nodes = match &filter.owner {
-        None if !filter.partial && !state.catalog.state_gaps().await?.has_joined => {
+        None if !filter.partial && !state.catalog.life_cycle().await?.has_joined => {
             return Err(still_joining_problem());
         }
         None => state.node.snapshot_with_prefix(prefix).await?.nodes,
@@ -134,7 +138,7 @@ pub(crate) async fn list_keys(
 pub(crate) async fn leave_cluster(
     State(state): State<Arc<AppState>>,
 ) -> Result<Json<LeaveResponseBody>, Problem> {
-    let cut_off = state.node.membership().await.is_ok_and(|membership| membership.state().is_cut_off());
+    let cut_off = life_cycle(&state.node).await.is_ok_and(|status| status.state.is_cut_off());
     state.leave().await?;
     // The caller may copy or empty the data directory as soon as it has the response.
     let _ = timeout(FINAL_SAVE_TIMEOUT, state.registry.stop()).await;

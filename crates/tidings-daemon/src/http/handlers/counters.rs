@@ -83,7 +83,7 @@ pub(crate) async fn clear_counter(
     let counters = state.counters().await?;
     let previous_value = counters.get(&key)?.value;
     counters.clear(&key)?;
-    let cut_off = state.catalog.is_cut_off().await?;
+    let cut_off = !state.catalog.life_cycle().await?.is_in_contact();
     let body =
         ClearedCounterBody { key, previous_value, cut_off, warning: hint.map(|Extension(Hint(hint))| hint) };
     let status = if cut_off { StatusCode::ACCEPTED } else { StatusCode::OK };

@@ -123,10 +123,12 @@ impl EventStreamReader {
 
     /// Returns the missing members if the agent has the state that the client has asked for, and otherwise `None`.
     async fn check_completeness(&self) -> Result<Option<Vec<String>>, Problem> {
-        let gaps = self.state.catalog.state_gaps().await?;
-        let Some(node) = &self.filter.node else { return Ok(gaps.has_joined.then_some(gaps.missing)) };
+        let life_cycle = self.state.catalog.life_cycle().await?;
+        let Some(node) = &self.filter.node else {
+            return Ok(life_cycle.has_joined.then_some(life_cycle.missing));
+        };
         let is_complete =
-            node == self.state.node.name().as_str() || gaps.has_joined && !gaps.is_missing(node);
+            node == self.state.node.name().as_str() || life_cycle.has_joined && !life_cycle.is_missing(node);
         Ok(is_complete.then(Vec::new))
     }
 

@@ -23,7 +23,7 @@ impl AppState {
     /// Returns an error response unless the node has joined its cluster. Until then, it cannot tell whether
     /// another node or its key does not exist, or has merely not arrived.
     pub(crate) async fn require_joined(&self) -> Result<(), Problem> {
-        if !self.node.membership().await?.has_joined() {
+        if !self.catalog.life_cycle().await?.has_joined {
             return Err(still_joining_problem());
         }
         Ok(())
@@ -31,10 +31,10 @@ impl AppState {
 
     /// Returns an error response if `name` was a member before this agent's restart, and its state has not arrived.
     pub(crate) async fn require_not_missing(&self, name: &str) -> Result<(), Problem> {
-        let gaps = self.catalog.state_gaps().await?;
+        let life_cycle = self.catalog.life_cycle().await?;
         // The command line accepts a short hostname for a node.
         let is_meant = |missing: &&String| *missing == name || missing.split('.').next() == Some(name);
-        let Some(name) = gaps.missing.iter().find(is_meant) else { return Ok(()) };
+        let Some(name) = life_cycle.missing.iter().find(is_meant) else { return Ok(()) };
         // Clients already retry after this kind of problem.
         Err(Problem::new(
             ProblemKind::AgentStarting,
@@ -80,7 +80,7 @@ impl AppState {
         let suggestion =
             directory.names_with_label(name.label()).next().or_else(|| closest_match(name.as_str(), others));
         let fix = format_suggestion(suggestion, "tidings services");
-        let missing = self.catalog.state_gaps().await.map(|gaps| gaps.missing).unwrap_or_default();
+        let missing = self.catalog.life_cycle().await.map(|status| status.missing).unwrap_or_default();
         let detail = if missing.is_empty() {
             format!("no service named {name} is registered")
         } else {

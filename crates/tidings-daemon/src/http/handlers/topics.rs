@@ -100,7 +100,7 @@ pub(crate) async fn publish(
     body: Body,
 ) -> Result<Json<PublishReceiptBody>, Problem> {
     let message = read_body(body).await?;
-    let cut_off = state.catalog.is_cut_off().await?;
+    let cut_off = !state.catalog.life_cycle().await?.is_in_contact();
     let result = publish_with_receipt(&state.node, &topic, message).await;
     let PublishReceipt { seq, last_dropped_seq } = result
         .inspect_err(|error| state.publish_refusals.record(error))
@@ -221,7 +221,7 @@ impl TopicStreamReader {
 
     /// Returns a notice if the agent has lost or regained contact with its cluster.
     async fn contact_notice(&mut self) -> Option<SseFrame> {
-        let is_cut_off = self.state.catalog.is_cut_off().await.ok()?;
+        let is_cut_off = !self.state.catalog.life_cycle().await.ok()?.is_in_contact();
         let has_changed = std::mem::replace(&mut self.is_cut_off, is_cut_off) != is_cut_off;
         has_changed.then(|| SseFrame::notice(if is_cut_off { CUT_OFF_EVENT } else { IN_CONTACT_EVENT }))
     }

@@ -24,8 +24,8 @@ pub(crate) async fn apply(
         return Ok(next.run(request).await);
     }
     // This comes first, because the response may have been built before a gap closed.
-    let gaps = state.catalog.state_gaps().await?;
-    if gaps.is_empty() {
+    let life_cycle = state.catalog.life_cycle().await?;
+    if life_cycle.is_complete() {
         return Ok(next.run(request).await);
     }
     let mut query = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
@@ -40,8 +40,11 @@ pub(crate) async fn apply(
         }
         return Ok(next.run(request).await);
     }
-    let warning = if gaps.has_joined {
-        format!("incomplete: missing members: {}", format_truncated_list(&gaps.missing, MAX_LISTED_MEMBERS))
+    let warning = if life_cycle.has_joined {
+        format!(
+            "incomplete: missing members: {}",
+            format_truncated_list(&life_cycle.missing, MAX_LISTED_MEMBERS)
+        )
     } else {
         "incomplete: this node has not joined its cluster".to_owned()
     };

@@ -41,7 +41,7 @@ impl AppState {
 
     async fn wait_for_counts(&self) -> Result<&ExpiringCounters, Problem> {
         self.wait_for_initial_join().await;
-        if self.node.membership().await?.state() == LookupState::Starting {
+        if self.catalog.life_cycle().await?.state == LookupState::Starting {
             return Err(Problem::new(
                 ProblemKind::AgentStarting,
                 "this node has not joined its cluster yet, so it does not know the counts",

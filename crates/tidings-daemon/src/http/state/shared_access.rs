@@ -7,7 +7,7 @@ use tidings::internal::shared::{
     SharedItem, SharedScope, SharedStore, delete_starting_with, is_overgrown, peek, ready_store,
     scope_changed,
 };
-use tidings::internal::{may_miss_running_member, unheard_seeds};
+use tidings::internal::{is_only_participant, unheard_seeds};
 use tidings::shared::{SharedError, SharedKeys, SharedWrite};
 use tidings::{Error, Value};
 use tokio::task::spawn_blocking;
@@ -143,7 +143,7 @@ impl AppState {
 
     /// Fails if a deletion that found nothing to delete is no success, because the keys may exist elsewhere.
     async fn check_empty_deletion(&self) -> Result<(), Problem> {
-        if self.catalog.is_cut_off().await? {
+        if !self.catalog.life_cycle().await?.is_in_contact() {
             let detail = "this node does not know that shared key, but it is cut off from its cluster";
             return Err(Problem::new(
                 ProblemKind::SharedKeysUnknown,
@@ -156,8 +156,8 @@ impl AppState {
 
     /// Returns the warning for answers about other nodes, if this node is cut off.
     pub(crate) async fn cut_off_warning(&self) -> Option<&'static str> {
-        let is_cut_off = self.catalog.is_cut_off().await.unwrap_or(true);
-        is_cut_off.then_some(CUT_OFF_WARNING)
+        let is_in_contact = self.catalog.life_cycle().await.is_ok_and(|status| status.is_in_contact());
+        (!is_in_contact).then_some(CUT_OFF_WARNING)
     }
 
     async fn staleness_warning(&self) -> Result<Option<&'static str>, Error> {
@@ -170,7 +170,7 @@ impl AppState {
             ));
         }
         let warning = "possibly stale: some members have been missing since this node started";
-        Ok((!self.catalog.state_gaps().await?.missing.is_empty()).then_some(warning))
+        Ok((!self.catalog.life_cycle().await?.missing.is_empty()).then_some(warning))
     }
 
     /// Returns the handle for a write, unless this agent refuses writes.
@@ -191,7 +191,7 @@ impl AppState {
             return Confirmation::NothingWritten;
         }
         // The writes have taken effect, so not even a stop of the node may look like a refusal.
-        if self.is_only_participant().await.unwrap_or(false) {
+        if is_only_participant(&self.node).await.unwrap_or(false) {
             return Confirmation::Alone;
         }
         let confirm_all = async {
@@ -201,12 +201,6 @@ impl AppState {
             Ok::<_, Error>(Confirmation::Confirmed)
         };
         timeout(wait, confirm_all).await.ok().and_then(Result::ok).unwrap_or(Confirmation::TimedOut)
-    }
-
-    async fn is_only_participant(&self) -> Result<bool, Error> {
-        Ok(!self.node.shared()?.status().await?.has_peers
-            && self.catalog.state_gaps().await?.has_joined
-            && !may_miss_running_member(&self.node).await?)
     }
 
     /// Waits for `event` as a blocking query, and returns whether it came within `wait`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_core::internal::{is_same_machine, skips_takeover_wait};
+use tidings_core::internal::skips_takeover_wait;
 use tidings_core::{MemberState, NodeName, Topic, Value};
 use tidings_services::{LookupState, NodeDescription};
 
@@ -13,8 +13,6 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::services::drain::DRAIN_CONFIRMATION_TOPIC;
 
-/// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
-const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 /// How long a stopping node may spend on handing over its counts.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,7 +44,8 @@ async fn wait_until_whole(shared: &Shared, node: &Node) -> Result<(), Error> {
             result = node.runtime().sleep(POLL_INTERVAL) => result?,
         }
     }
-    if let Some(delay) = node.inspect_state(time_until_takeovers_are_known).await? {
+    let delay = node.inspect_state(|view| view.time_until_takeovers_are_known()).await?;
+    if let Some(delay) = delay.filter(|_| !skips_takeover_wait()) {
         node.runtime().sleep(delay).await?;
         let mut awaited = node.inspect_state(nodes_in_takeover).await?;
         while !awaited.is_empty() {
@@ -60,28 +59,6 @@ async fn wait_until_whole(shared: &Shared, node: &Node) -> Result<(), Error> {
         shared.merge_pages_of(state);
     }
     Ok(())
-}
-
-/// Returns `None` if the node has its own saved counts, or if no other node can return any.
-fn time_until_takeovers_are_known(view: &DriverStateView<'_>) -> Option<Duration> {
-    let is_worker =
-        |name| view.core.description_of(name).is_some_and(|value| NodeDescription::from_value(&value).python);
-    // The workers of a machine read each other's saved counts.
-    let shares_directory = |name, ip| {
-        is_same_machine(ip, view.core.address().ip()) && is_worker(name) && is_worker(view.core.name())
-    };
-    let members = view.core.members(view.now.moment);
-    let mut peers = members.iter().filter(|member| !member.is_self && member.standing == MemberState::Live);
-    if view.stats.has_run_before
-        || peers.all(|peer| shares_directory(&peer.name, peer.address.ip()))
-        || skips_takeover_wait()
-    {
-        return None;
-    }
-    Some(
-        (view.stats.life_cycle.joined_at.unwrap_or(view.now.moment) + MAX_TAKEOVER_DELAY)
-            .since(view.now.moment),
-    )
 }
 
 fn nodes_in_takeover(view: &DriverStateView<'_>) -> Vec<NodeName> {

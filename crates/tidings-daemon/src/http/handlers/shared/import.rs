@@ -72,8 +72,11 @@ pub(crate) async fn import_shared_keys(
     }
     let hint = state.first_write_hint().await.filter(|_| !keys.is_empty());
     if dry_run {
+        if state.is_leaving() {
+            return Err(Problem::node_leaving());
+        }
         let batch = preview_import(&shared, keys, prune, restore).await?;
-        if !stale && state.catalog.is_cut_off().await? {
+        if !stale && !state.catalog.life_cycle().await?.is_in_contact() {
             return Err(Problem::new(
                 ProblemKind::SharedKeysUnknown,
                 "this node is cut off from its cluster, so the preview may be wrong",

@@ -9,6 +9,7 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from harness import AGENT, KEY, PATIENCE, WorkerError, free_port, kill_group, start_group, wait_until
 
 COMMANDS = {
@@ -52,11 +53,10 @@ STOPPING = {operation: "fails" for operation in COMMANDS if operation != "publis
 
 
 class Agent:
-    def __init__(self, cleanup, address, seed):
+    def __init__(self, cleanup, address, seed, flags="--ready-alone-after never"):
         self.api, self.consul, self.dns = free_port(), free_port(), free_port()
         name = "agent-" + address.partition(":")[0].rpartition(".")[2]
-        flags = f"--name {name} --cluster shop --key-file key --listen {address} --seed {seed} --data-dir {name}"
-        flags += " --ready-alone-after never"
+        flags += f" --name {name} --cluster shop --key-file key --listen {address} --seed {seed} --data-dir {name}"
         ports = f"--consul 127.0.0.1:{self.consul} --consul-kv on --dns 127.0.0.1:{self.dns}"
         self.environment = {"TIDINGS_API": f"127.0.0.1:{self.api}"}
         self.process = start_group([AGENT, "agent", *flags.split(), *ports.split()], env=self.environment)
@@ -132,9 +132,13 @@ def ask_worker(worker):
     return results
 
 
-def test_every_interface_follows_the_state(cleanup, new_worker):
+@pytest.fixture(autouse=True)
+def key_file():
     Path("key").touch(0o600)
     Path("key").write_text(KEY)
+
+
+def test_every_interface_follows_the_state(cleanup, new_worker):
     Path("keys.json").write_text(KEYS)
     addresses = [f"127.0.0.{machine}:{free_port()}" for machine in (1, 2, 3)]
     agent = Agent(cleanup, addresses[0], seed=addresses[1])
@@ -176,3 +180,25 @@ def test_every_interface_follows_the_state(cleanup, new_worker):
     wait_until(lambda: agent.status().get("stopping"))
     agent.check(STOPPING)
     leave.communicate(timeout=PATIENCE)
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["unreachable", "missing"])
+def test_workers_are_counted_and_removed_with_their_machine(cleanup, new_worker, restarts):
+    address = f"127.0.0.1:{free_port()}"
+    agent = Agent(cleanup, address, seed=address, flags="")
+    listen = f"127.0.0.2:{free_port()}"
+    workers = [new_worker(listen=listen, seeds=[address], key=KEY) for _ in range(2)]
+    names = [worker.run("node.start(60).name") for worker in workers]
+    agent.run("wait --members 3 --at-least 2")
+    assert agent.start_command("wait --at-least 3 --timeout 0s").wait() == 4
+    for worker in workers:
+        worker.kill()
+    wait_until(lambda: agent.status()["unreachable"] == 2)
+    if restarts:
+        agent.run("leave")
+        agent.process.wait(PATIENCE)
+        agent = Agent(cleanup, address, seed=address, flags="")
+        assert agent.status()["missing"] == names
+    agent.run(f"remove {names[0]}")
+    wait_until(lambda: not agent.status()["unreachable"] and not agent.status().get("missing"))
+    agent.run(f"remove {names[1]}")

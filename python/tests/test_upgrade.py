@@ -1,4 +1,4 @@
-"""A rolling upgrade of three agents and two gunicorn hosts from the last release, and a rollback, under writes.
+"""A rolling upgrade of three agents and two gunicorn hosts from the last release, and a rollback, under load.
 
 `RELEASED_AGENT` names that release's executable, and `RELEASED_PACKAGE` the directory that has its package.
 """
@@ -20,7 +20,7 @@ from harness import AGENT, KEY, PATIENCE, free_port, kill_group, start_group, wa
 pytestmark = pytest.mark.slow
 
 NAMES_PER_CLIENT = 40
-# It serves the keys under the same paths as an agent.
+# It serves the keys and counters under the same paths as an agent.
 APPLICATION = """
 import json, pathlib, sys
 sys.path.insert(0, pathlib.Path(__file__).with_name("package").read_text())
@@ -32,7 +32,10 @@ def wsgi(environ, start_response):
     key = environ["PATH_INFO"].removeprefix("/v1/shared/")
     status, body = "200 OK", {{"confirmed": True}}
     try:
-        if environ["REQUEST_METHOD"] == "PUT":
+        if key.startswith("/v1/counters/"):
+            amount = int(environ["REQUEST_METHOD"] == "POST")
+            body = {{"value": node.counters.increment(key.removeprefix("/v1/counters/"), 3600, amount).value}}
+        elif environ["REQUEST_METHOD"] == "PUT":
             node.set(key, environ["wsgi.input"].read(), 2)
         elif environ["REQUEST_METHOD"] == "DELETE":
             node.delete(key, 2)
@@ -56,14 +59,18 @@ class Host:
         self.port = free_port()
         self.process = None
         self.confirmed_count = 0
+        self.increment_count = 0
         # For each key, the value of its last confirmed write and those of the later ones. `None` is a deletion.
         self.allowed = {}
 
     def request(self, method, key, value=None):
+        return self.fetch(method, f"/v1/shared/{key}" + ("" if method == "GET" else "?wait=2s"), value)
+
+    def fetch(self, method, path, body=None):
         """Returns the status and the JSON of the response, or no status if the connection fails."""
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)
         with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
-            connection.request(method, f"/v1/shared/{key}" + ("" if method == "GET" else "?wait=2s"), value)
+            connection.request(method, path, body)
             response = connection.getresponse()
             return response.status, json.load(response)
         return None, {}
@@ -71,6 +78,12 @@ class Host:
     def has(self, allowed):
         responses = ((self.request("GET", key), values) for key, values in allowed.items())
         return all(status in (200, 404) and body.get("value") in values for (status, body), values in responses)
+
+    def has_increments_of(self, host):
+        return self.fetch("GET", f"/v1/counters/{host.name}")[1].get("value", 0) >= host.increment_count
+
+    def check_lookup(self):
+        pass
 
     def run_client(self, stop):
         for number in itertools.count():
@@ -83,6 +96,8 @@ class Host:
             self.allowed.setdefault(key, {None}).add(value)
             status, body = self.request("GET", "permanent")
             assert status in (None, 503) or body.get("value") == "yes", (self.name, status, body)
+            self.increment_count += self.fetch("POST", f"/v1/counters/{self.name}?ttl=1h")[0] == 200
+            self.check_lookup()
             if stop.wait(0.02):
                 return
 
@@ -93,6 +108,10 @@ class AgentHost(Host):
         output, _ = process.communicate(timeout=2 * PATIENCE)
         assert process.returncode == 0
         return output
+
+    def check_lookup(self):
+        status, body = self.fetch("GET", "/v1/services/web/pick")
+        assert status in (None, 503) or status == 200 and body, (self.name, status, body)
 
     def environment(self):
         return {"TIDINGS_API": f"127.0.0.1:{self.port}"}
@@ -141,6 +160,10 @@ class Cluster:
         for agent in self.agents:
             agent.start(self.seeds, is_released=True)
         self.agents[0].run("tidings wait --members 3 --shared; tidings shared set permanent yes")
+        for agent in self.agents:
+            agent.run("tidings service register web --address 127.0.0.1:1")
+        for agent in self.agents:
+            agent.run("tidings wait --service web=3")
         self.roll(self.hosts[3:], is_released=True)
 
     def roll(self, hosts, is_released, between=lambda: None):
@@ -166,6 +189,7 @@ class Cluster:
             client.result()
         for reader, writer in itertools.product(self.hosts, repeat=2):
             wait_until(lambda reader=reader, writer=writer: reader.has(writer.allowed))
+            wait_until(lambda reader=reader, writer=writer: reader.has_increments_of(writer))
 
     def releases(self):
         members = map(json.loads, self.agents[0].run("tidings members -o jsonl").splitlines())
@@ -173,7 +197,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("order", [[0, 1, 2, 3, 4], [3, 0, 4, 1, 2]], ids=["agents first", "an agent last"])
-def test_upgrade_and_rollback_lose_no_confirmed_write(cleanup, order):
+def test_upgrade_and_rollback_lose_and_deny_nothing(cleanup, order):
     cluster = Cluster(cleanup)
     [released] = wait_until(lambda: cluster.releases() - {None})
     hosts = [cluster.hosts[index] for index in order]

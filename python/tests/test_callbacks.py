@@ -214,3 +214,17 @@ def test_script_that_runs_as_root_leaves_the_directory_to_its_workers(cleanup):
     port = free_port()
     cleanup.callback(kill_group, start_group(["python", "launch.py", str(port)], env={"XDG_STATE_HOME": str(state)}))
     assert wait_until(lambda: http_status(port, "/cart")) == 200
+
+
+def test_program_that_runs_a_server_in_a_child_keeps_its_callbacks(node):
+    Path("uvicorn.py").write_text("def run(): pass\n")
+    output, _ = run_script("""
+        import multiprocessing, queue, uvicorn
+        states = queue.Queue()
+        tidings.Node("shop").watch("", states.put)
+        multiprocessing.get_context("spawn").Process(target=uvicorn.run).start()
+        states.get()
+        tidings.Node("shop").set("color", "red")
+        print(states.get(timeout=30))
+    """)
+    assert output == "{'color': b'red'}\n"

@@ -51,14 +51,26 @@ def test_host_without_keys_restarts_while_the_other_is_down(hosts, start_worker,
         assert worker.run(f"node.counters.increment({name!r}, ttl=60).value") == 1
 
 
-def test_own_workers_do_not_confirm_after_a_lone_restart(hosts, start_worker):
+def test_own_workers_do_not_confirm_until_the_other_host_is_given_up(new_worker, tmp_path):
+    port = free_port()
+
+    def start(host):
+        arguments = {"listen": f"127.0.0.{host}:{port}", "seeds": [f"127.0.0.1:{port}"], "key": KEY}
+        worker = new_worker(data_dir=f"host-{host}", **arguments)
+        worker.run("_ = node.start(60)")
+        return worker
+
+    hosts = [start(1), start(2)]
     assert hosts[0].run("node.set('color', 'red')") is True
+    record = tmp_path / "host-1/shop/other-hosts"
+    wait_until(record.exists)
     for worker in hosts:
         worker.kill()
-    workers = [start_worker(1), start_worker(1)]
-    for worker in workers:
-        worker.receive()
+    workers = [start(1), start(1)]
     assert [worker.run("node.set('color', 'blue')") for worker in workers] == [False, False]
+    assert "other-hosts" in workers[1].run("' '.join(node.warnings())")
+    record.unlink()
+    wait_until(lambda: workers[1].run("node.set('color', 'green')"))
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ It has these files:
 
 - `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
+- `other-hosts` has the IP addresses of the hosts that a process last knew, and that had not left.
 - `key` is the generated encryption key. The empty file `key.generated` shows that no other key has replaced it.
   A new key stays in `key.pending` until the directory has accepted it, so that a refusal can name its fingerprint.
 - `keyring-FINGERPRINT` has the encryption keys to which the cluster has rotated from the key with that fingerprint.
@@ -199,6 +200,13 @@ class Directory:
     def restore_host(self, prefix: str) -> None:
         hostname = socket.gethostname()
         self._save_host(hostname, prefix, _network_identity(hostname))
+
+    def other_hosts(self) -> set[str]:
+        return set(_read(self.path / "other-hosts").split())
+
+    def save_other_hosts(self, hosts: set[str]) -> None:
+        if hosts != self.other_hosts():
+            _replace(self.path / "other-hosts", "".join(f"{host}\n" for host in sorted(hosts)))
 
     def has_key(self) -> bool:
         return (self.path / "key").exists()

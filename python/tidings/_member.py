@@ -42,6 +42,9 @@ class Member:
         self._slot: Slot | None = None
         self._generated_key: str | None = None
         self._has_joined = False
+        self._has_met_other_host = False
+        # The hosts from before this process's start, if it has met none.
+        self._missing_hosts: set[str] = set()
         self._seeds: list[str] = []
         self._damage: list[str] = []
         self._seed_call: _native.Future[object] | None = None
@@ -84,6 +87,7 @@ class Member:
                 self._restore_host_file(node)
         if not self._has_joined:
             return
+        self._remember_other_hosts(node)
         # The only node that linked this one to the host's others may have crashed.
         peers = self._directory.announced_addresses()
         self._set_seeds(node, peers)
@@ -102,8 +106,9 @@ class Member:
         if node := self._node:
             self._restore_and_mark_as_leaving(node)
             if self._has_joined:
-                with suppress(OSError):
+                with suppress(Closed, OSError):
                     self._answer_starting_process()
+                    self._remember_other_hosts(node)
             with suppress(Closed):
                 # A lone node would wait for silent seeds to confirm its departure, and one without seeds would found.
                 wait(node.set_seeds([node.address]))
@@ -157,12 +162,26 @@ class Member:
 
     def _announce(self, node: _native.Node) -> _native.Node:
         assert self._slot
+        self._remember_other_hosts(node)
         # If even an empty file has no room, this node finds the newcomers in `stay_connected`.
         with unless_disk_is_full():
             while self._slot.hold() and not self._slot.announce(node.address):
                 self._pause()
         self._has_joined = True
         return node
+
+    def _remember_other_hosts(self, node: _native.Node) -> None:
+        """Any process may be the next to start, so the directory remembers the other hosts instead of each slot."""
+        if not self._settings.listen:
+            return
+        own_host = {Address.parse(node.address).host}
+        hosts = {Address.parse(address).host for _, address, _ in wait(node.members())} - own_host
+        self._has_met_other_host |= bool(hosts)
+        if self._has_met_other_host:
+            with suppress(OSError):
+                self._directory.save_other_hosts(hosts)
+        self._missing_hosts = set() if self._has_met_other_host else self._directory.other_hosts() - own_host
+        wait(node.set_misses_other_machine(bool(self._missing_hosts)))
 
     def _restore_own_files(self, node: _native.Node) -> bool:
         """Undoes a deletion of the slot's files and the key. Returns false if another cluster has moved in since."""
@@ -334,6 +353,11 @@ class Member:
             warnings.append(
                 f"cannot reach the host of {', '.join(lost)}, so its changes and messages are missing: check that it "
                 "is running, and check the network"
+            )
+        elif self._missing_hosts:
+            warnings.append(
+                f"cannot reach {', '.join(sorted(self._missing_hosts))}, so its changes and messages are missing: "
+                f"start that host, or delete {self._directory.path / 'other-hosts'} if it is gone for good"
             )
         elif all(name.startswith(self._host_prefix) for name in live.values()) and self._other_seeds(node):
             warnings.append(

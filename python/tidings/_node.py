@@ -143,8 +143,8 @@ class Node:
     def set(self, key: str, value: str | bytes, timeout: float | None = 5) -> bool:
         """Saves `value`, and waits until another host has saved it too, or another process in a cluster of one host.
 
-        Returns `False`, and logs a warning, if the other hosts are down or out of reach. The write then stays in
-        effect, and spreads when they return.
+        Returns `False`, and logs a warning, if the other hosts have failed or are out of reach. The write then stays in
+        effect, and spreads when they return. A host whose processes have all closed is no longer part of the cluster.
 
         Of two concurrent writes of one key, one silently loses. Unlike in Django's cache, `timeout` only limits the
         wait. Keys never expire.

@@ -35,9 +35,8 @@ def run_where_serving(start: Callable[[], None], stop: Callable[[Owner | None], 
 
     A script may go on to launch a server. `stop` then gets the first worker's user, before that worker starts.
     """
-    frames = _frames()
-    modules = [frame.f_globals.get("__name__") or "" for frame in frames]
-    source = next((frame.f_globals for frame in frames if frame.f_code.co_name == "<module>"), {})
+    modules = _calling_modules()
+    source = next((frame.f_globals for frame in _frames() if frame.f_code.co_name == "<module>"), {})
     main_file = getattr(sys.modules.get("__main__"), "__file__", "")
     is_copy_of_main = source.get("__file__") == main_file and source["__name__"] not in _MAIN_MODULES
     if is_copy_of_main and _has_any(modules, _SPAWNING_SERVERS):
@@ -101,7 +100,8 @@ def _watch_for_workers() -> None:
         return _has_any([getattr(getattr(process, "_target", None), "__module__", None) or ""], _SPAWNING_SERVERS)
 
     def start(process: BaseProcess) -> None:
-        if is_worker(process):
+        # A program that starts a server as its own child still needs its callbacks.
+        if is_worker(process) and _has_any(_calling_modules(), _SPAWNING_SERVERS):
             _stop_all(None)
         start_process(process)
 
@@ -119,8 +119,7 @@ def _watch_for_workers() -> None:
         run_target(process)
 
     def stop_in_gunicorn_master() -> None:
-        modules = [frame.f_globals.get("__name__") or "" for frame in _frames()]
-        if _is_gunicorn_master(modules) and (config := _gunicorn_config()):
+        if _is_gunicorn_master(_calling_modules()) and (config := _gunicorn_config()):
             _stop_all((config.uid, config.gid))
 
     BaseProcess.start = start  # type: ignore[method-assign,assignment]
@@ -140,6 +139,10 @@ def _frames() -> list[FrameType]:
     while caller := frames[-1].f_back:
         frames.append(caller)
     return frames
+
+
+def _calling_modules() -> list[str]:
+    return [frame.f_globals.get("__name__") or "" for frame in _frames()]
 
 
 def _has_any(modules: Iterable[str], packages: Iterable[str]) -> bool:

@@ -259,12 +259,11 @@ impl Builder {
             .as_ref()
             .map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes);
         let has_run_before = has_intact_state && !peers.is_starting;
-        let life_cycle = LifeCycle::new(has_run_before, is_reachable, peers.addresses.clone());
         if !self.remembers_peers {
             let SavedPeers { has_empty_store, is_starting, .. } = *peers;
             *peers = SavedPeers { has_empty_store, is_starting, ..SavedPeers::default() };
         }
-        life_cycle
+        LifeCycle::new(has_run_before, is_reachable, peers.addresses.clone())
     }
 
     fn create_core(

@@ -47,7 +47,7 @@ pub(crate) struct Persistence {
     pub(crate) saved_peers: SavedPeers,
     peer_save_waiters: PeerSaveWaiters,
     /// The latest time at which the driver must next check whether the list of known peers needs saving.
-    pub(super) peer_save_deadline: Instant,
+    pub(crate) peer_save_deadline: Instant,
     has_saved_peers_since_join: bool,
 }
 

@@ -102,11 +102,11 @@ fn host_of_worker(name: &NodeName) -> Option<&str> {
 }
 
 impl Driver {
-    /// Removes the unreachable Python workers of the machine with this `address`.
+    /// Removes the Python workers of the machine with this `address`, unless they are live.
     fn remove_workers(&mut self, now: Time, address: Option<SocketAddr>) {
         let Some(address) = address else { return };
         for Member { name, address: other, standing, .. } in self.core.members(now.moment) {
-            if standing == MemberState::Unreachable
+            if standing != MemberState::Live
                 && is_same_machine(other.ip(), address.ip())
                 && self
                     .core
@@ -170,7 +170,6 @@ impl Driver {
         };
         self.stats.seeds.clone_from(&resolved_seeds);
         self.stats.has_seed_news = true;
-        self.stats.life_cycle.on_seeds_changed();
         let addresses =
             resolved_seeds.as_ref().map_or_else(Vec::new, |receiver| receiver.borrow().addresses());
         self.contact_points.resolved = resolved_seeds;

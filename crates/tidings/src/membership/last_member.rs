@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use tidings_core::{Heartbeat, Member, MemberState};
+use tokio::time::Instant;
 
 use crate::diagnostics::status_builder::{DriverStateView, DriverStats};
 use crate::driver::Driver;
@@ -17,6 +18,7 @@ const SEED_SEARCH_ROUNDS: Heartbeat = Heartbeat(5);
 impl Driver {
     /// Handles the removal of the member at `address`, or of a missing member, whose address is unknown.
     pub(crate) fn on_node_removed(&mut self, address: Option<SocketAddr>) {
+        self.persistence.peer_save_deadline = Instant::now();
         self.stats.record_gone_seeds(address);
         if self.conclude_if_last_member() {
             self.stats.record_gone_seeds(self.persistence.saved_peers.addresses.iter().copied());

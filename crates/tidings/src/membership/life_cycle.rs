@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tidings_core::internal::{ContactState, is_same_machine};
-use tidings_core::{Heartbeat, Member, MemberState, NodeName, UnresponsiveNodes};
+use tidings_core::{Heartbeat, Member, MemberState, NodeId, NodeName, UnresponsiveNodes};
 use tidings_services::{Isolation, LookupState, NodeDescription, decide_state};
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
+use crate::driver::own_description::publish_own_description;
 use crate::error::Error;
 use crate::membership::life_cycle_state::{LifeCycle, MAX_TAKEOVER_DELAY};
 use crate::node::Node;
@@ -17,6 +18,8 @@ use crate::services::shared_directory::WAKE_SETTLING_TIME;
 /// How long a new founder, or a member that has restarted, only searches for its cluster.
 const SEARCH_INTERVALS: u32 = 5;
 const SEARCH_ROUNDS: Heartbeat = Heartbeat(SEARCH_INTERVALS as u64);
+/// The round from which a starting node tells its machine that it misses another. An ordinary restart has ended by then.
+const ANNOUNCEMENT_ROUND: Heartbeat = Heartbeat(3);
 
 /// The node's state, and what the node knows that it lacks.
 #[derive(Debug, Clone)]
@@ -73,11 +76,20 @@ pub async fn expects_other_machine(node: &Node) -> Result<bool, Error> {
     node.inspect_state(|view| view.knows_other_machine() || view.misses_other_machine()).await
 }
 
-/// Returns for how long after its join a cluster that `node` does not know may still contact it.
-pub async fn time_left_for_contact(node: &Node) -> Result<Duration, Error> {
+/// Tells a `node` that remembers no peers whether it misses another machine. That ends when it meets one.
+pub async fn set_misses_other_machine(node: &Node, misses_other_machine: bool) -> Result<(), Error> {
+    node.run_in_driver(move |driver, _| {
+        driver.stats.life_cycle.is_told_of_other_machine = misses_other_machine;
+        driver.stats.life_cycle.reviewed_round = None;
+    })
+    .await
+}
+
+/// Returns for how long a cluster that `node` does not know may still contact it, or `None` if it has yet to join one.
+pub async fn time_left_for_contact(node: &Node) -> Result<Option<Duration>, Error> {
     node.inspect_state(|view| {
-        let search_time = view.core.config().interval * SEARCH_INTERVALS;
-        view.stats.life_cycle.joined_at.map_or(Duration::ZERO, |at| (at + search_time).since(view.now.moment))
+        let joined_at = view.stats.life_cycle.joined_at.filter(|_| view.has_members_keys())?;
+        Some((joined_at + view.core.config().interval * SEARCH_INTERVALS).since(view.now.moment))
     })
     .await
 }
@@ -136,14 +148,21 @@ impl DriverStateView<'_> {
 
     /// Returns whether a member may run on a machine that this node has not met since its start.
     fn misses_other_machine(&self) -> bool {
-        let remembers_other_machine = || {
-            self.stats.life_cycle.remembered_addresses.iter().any(|address| self.is_elsewhere(address.ip()))
-        };
-        if !self.stats.are_seeds_hosts {
-            return self.expected_missing_count() > 0 && remembers_other_machine();
-        }
-        // Workers remember no names, and a new one has only its seeds to go by.
-        !self.knows_other_machine() && (remembers_other_machine() || !self.unheard_seeds().names.is_empty())
+        let is_told_by_peer =
+            !self.stats.life_cycle.peers_missing_a_machine.is_empty() && !self.knows_other_machine();
+        is_told_by_peer || self.remembers_unmet_machine()
+    }
+
+    /// Returns whether this node has the members' keys. Its own machine cannot give it those of the others.
+    pub(crate) fn has_members_keys(&self) -> bool {
+        self.has_joined() && (!self.misses_other_machine() || self.knows_other_machine())
+    }
+
+    fn remembers_unmet_machine(&self) -> bool {
+        let LifeCycle { remembered_addresses, is_told_of_other_machine, .. } = &self.stats.life_cycle;
+        *is_told_of_other_machine
+            || remembered_addresses.iter().any(|address| self.is_elsewhere(address.ip()))
+                && self.expected_missing_count() > 0
     }
 
     /// Returns whether this node is the only one that its cluster has, as far as it can tell.
@@ -151,7 +170,7 @@ impl DriverStateView<'_> {
         (self.has_joined() || self.has_nobody_to_contact()) && self.core.expected_peers().next().is_none()
     }
 
-    /// Returns how long the peers may take to return the counts that this node has lost, or `None` if they have none.
+    /// Returns how long the peers may take to announce the takeovers that this node needs, or `None` if it needs none.
     pub(crate) fn time_until_takeovers_are_known(&self) -> Option<Duration> {
         let is_worker = |name: &NodeName| {
             self.core.description_of(name).is_some_and(|value| NodeDescription::from_value(&value).python)
@@ -165,8 +184,11 @@ impl DriverStateView<'_> {
         let members = self.core.members(now);
         let mut peers =
             members.iter().filter(|member| !member.is_self && member.standing == MemberState::Live);
-        (!has_run_before && !peers.all(shares_directory))
-            .then(|| (joined_at.unwrap_or(now) + MAX_TAKEOVER_DELAY).since(now))
+        if has_run_before && is_worker(self.core.name()) || peers.all(shares_directory) {
+            return None;
+        }
+        let delay = if has_run_before { Duration::ZERO } else { MAX_TAKEOVER_DELAY };
+        Some((joined_at.unwrap_or(now) + delay).since(now))
     }
 
     /// Returns whether this node has been a member, and no node has answered its search.
@@ -208,10 +230,18 @@ impl Driver {
         if !is_state_due && reviewed_counts == Some(self.core.member_counts()) {
             return;
         }
+        let knows_other_machine = view.knows_other_machine();
+        let is_expected =
+            |id: &NodeId| self.core.member_state(*id).is_some_and(|state| state != MemberState::Departed);
+        self.stats.life_cycle.peers_missing_a_machine.retain(is_expected);
+        self.stats.life_cycle.is_told_of_other_machine &= !knows_other_machine;
         let is_met = |ip| self.core.expected_peers().any(|peer| is_same_machine(peer.ip, ip));
         self.stats.life_cycle.remembered_addresses.retain(|address| !is_met(address.ip()));
         let view = DriverStateView { core: &self.core, now, stats: &self.stats };
         let misses_other_machine = view.misses_other_machine();
+        let announces_missing_machine = (has_joined || round >= ANNOUNCEMENT_ROUND)
+            && !knows_other_machine
+            && view.remembers_unmet_machine();
         let is_alone = !has_joined && view.has_searched_in_vain();
         let life_cycle = &mut self.stats.life_cycle;
         life_cycle.reviewed_round = Some(round);
@@ -234,6 +264,10 @@ impl Driver {
                 DriverStateView { core: &self.core, now, stats: &self.stats }.state().is_cut_off();
             self.core.set_contact(now, ContactState { is_cut_off, misses_other_machine });
             self.stats.shared_directory.set_cut_off(is_cut_off);
+        }
+        if self.own_description.misses_machine != announces_missing_machine {
+            self.own_description.misses_machine = announces_missing_machine;
+            publish_own_description(&mut self.core, now, &self.own_description);
         }
     }
 }

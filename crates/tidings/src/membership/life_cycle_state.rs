@@ -1,9 +1,10 @@
 //! What the driver remembers for the [life cycle](super::life_cycle).
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Heartbeat, MemberState, Moment};
+use tidings_core::{Heartbeat, MemberState, Moment, NodeId};
 use tidings_services::ContactHistory;
 
 /// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
@@ -20,6 +21,10 @@ pub(crate) struct LifeCycle {
     pub(crate) is_searching: bool,
     /// The addresses of the peers in the previous run, unless this run has met their machines.
     pub(super) remembered_addresses: Vec<SocketAddr>,
+    /// Whether the Python package remembers another machine for this node.
+    pub(super) is_told_of_other_machine: bool,
+    /// The peers that have announced that they miss another machine.
+    pub(super) peers_missing_a_machine: BTreeSet<NodeId>,
     pub(crate) joined_at: Option<Moment>,
     /// Whether a former member has searched for its cluster in vain.
     pub(super) has_restarted_alone: bool,
@@ -43,8 +48,12 @@ impl LifeCycle {
         }
     }
 
-    pub(crate) fn on_seeds_changed(&mut self) {
-        self.reviewed_round = None;
+    pub(crate) fn on_description(&mut self, peer: NodeId, misses_machine: bool) {
+        let peers = &mut self.peers_missing_a_machine;
+        let has_changed = if misses_machine { peers.insert(peer) } else { peers.remove(&peer) };
+        if has_changed {
+            self.reviewed_round = None;
+        }
     }
 
     /// Returns whether the cluster has had time to return all that a node without saved state has lost.

@@ -128,7 +128,7 @@ impl MembershipInputs {
             isolation: view.isolation(members, &unresponsive),
             unresponsive,
             encoded_descriptions: view.core.descriptions(),
-            has_joined: view.has_joined(),
+            has_joined: view.has_members_keys(),
         }
     }
 

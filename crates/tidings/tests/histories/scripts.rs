@@ -1,7 +1,7 @@
 //! Histories that seeds rarely generate, with expectations beyond the checker's.
 
 use crate::cluster::Cluster;
-use crate::history::Step::{Count, Crash, Found, Leave, LoseDisk, Start, Wait, Write};
+use crate::history::Step::{Count, Crash, Found, Leave, LoseDisk, Start, Unplug, Wait, Write};
 use crate::history::{History, NodeSpec, Step};
 
 const SETTLE: Step = Wait { millis: 25_000 };
@@ -122,4 +122,30 @@ async fn waking_seed_is_awaited_until_its_state_has_arrived() {
         shared.ready().await.unwrap();
         assert!(shared.get("color").await.unwrap().is_some(), "after {pause} ms");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_its_disk_waits_for_an_announced_takeover() {
+    let mut steps = vec![Start(0), Start(1), Start(2), SETTLE, Count { node: 1, counters: 6_000 }, SETTLE];
+    steps.extend([Crash(2), Crash(1), LoseDisk(1), Start(1), Wait { millis: 1_000 }, Start(2)]);
+    let mut cluster = run_with_disks(true, 3, 1, &steps).await;
+    for _ in 0..50 {
+        assert!(cluster.answers(2).await.counts.is_none_or(|counts| counts.len() == 8));
+        cluster.run(&[Wait { millis: 200 }]).await.unwrap();
+    }
+    cluster.heal().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn rebooted_machine_is_cut_off_as_a_whole() {
+    let nodes = [(1, true), (1, false), (2, true)].map(|(machine, has_disk)| NodeSpec { machine, has_disk });
+    let mut cluster = Cluster::new(&History { nodes: nodes.to_vec(), seed_count: 3, ..History::default() });
+    cluster.run(&[Start(0), Start(1), Start(2), SETTLE, Write(0), SETTLE, Unplug(0)]).await.unwrap();
+    cluster.run(&[Crash(0), Crash(1), Start(0), Start(1), SETTLE, Write(1), SETTLE]).await.unwrap();
+    for node in 0..2 {
+        let answers = cluster.answers(node).await;
+        assert!(answers.is_cut_off() && answers.keys.is_some(), "{answers:?}");
+        assert_eq!((answers.instances, answers.confirmed_keys.len()), (None, 0));
+    }
+    cluster.heal().await.unwrap();
 }

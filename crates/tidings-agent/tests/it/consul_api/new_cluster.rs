@@ -103,3 +103,18 @@ fn founder_that_meets_another_new_agent_still_waits_for_an_existing_cluster() {
         assert_ne!(read.join().unwrap(), 404);
     });
 }
+
+#[test]
+fn saved_empty_store_denies_no_key_before_the_join() {
+    let dir = TempDir::new().unwrap();
+    let peer = Agent::start("peer", &[]);
+    let flags = [&KV_FLAGS[..], &["--data-dir", dir.path().to_str().unwrap()]].concat();
+    let mut agent = Agent::start_with_seed("ann", &peer, &flags);
+    wait_until("the empty store is saved", || dir.path().join("empty-store").exists());
+    peer.signal("STOP");
+    agent.signal("KILL");
+    agent.wait_for_exit();
+    let agent = Agent::start_with_seed("ann", &peer, &flags);
+    agent.run_cli_ok(&["wait", "--shared"]);
+    assert_eq!(kv_status(&agent, "GET", "app"), 500);
+}

@@ -116,12 +116,14 @@ async fn take_over_parts(shared: &Shared, node: &WeakNode) -> Result<(), Error> 
         shared.has_orphaned_parts.notified().await;
         // A publisher's pages may still be arriving. The random share lets one node go first.
         let share = u32::from(upgrade(node)?.next_rng_seed().to_le_bytes()[0]);
-        sleep(SAVE_DELAY + SAVE_DELAY * share / u32::from(u8::MAX)).await;
+        let begins_at = Instant::now() + SAVE_DELAY + SAVE_DELAY * share / u32::from(u8::MAX);
         loop {
             if shared.lock().outbox.len(Queue::Orphaned) > MAX_ROWS {
                 announce_takeover(&upgrade(node)?, true).await?;
             }
-            if save_page(shared, &upgrade(node)?, Queue::Orphaned).await.unwrap_or(true) {
+            if Instant::now() >= begins_at
+                && save_page(shared, &upgrade(node)?, Queue::Orphaned).await.unwrap_or(true)
+            {
                 break;
             }
             sleep(SAVED_PAGE_SPACING).await;

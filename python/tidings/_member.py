@@ -64,6 +64,7 @@ class Member:
                 if node is None or first_seeds.isdisjoint(peers.values()):
                     first_seeds = set(peers.values())
                     node = self._node = self._start_node(peers)
+                    self._remember_other_hosts(node)
                     self._merge_saved_keys(node, peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)

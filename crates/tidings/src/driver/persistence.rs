@@ -416,10 +416,18 @@ impl StateSaver<'_> {
         }
         members.sort_unstable();
         just_departed.sort_unstable();
+        let mut addresses = self.core.peer_addresses(MAX_SAVED_PEERS);
+        if self.stats.missing_previous_members.iter().any(|name| members.binary_search(name).is_ok()) {
+            // Only these addresses show that a missing member is on another machine.
+            let remembered = self.stats.life_cycle.remembered_addresses.iter();
+            let unmet: Vec<_> = remembered.filter(|address| !addresses.contains(address)).copied().collect();
+            addresses.extend(unmet);
+            addresses.truncate(MAX_SAVED_PEERS);
+        }
         let peers = SavedPeers {
             is_starting: self.persistence.saved_peers.is_starting
                 && !self.stats.life_cycle.has_finished_start(!members.is_empty(), now),
-            addresses: self.core.peer_addresses(MAX_SAVED_PEERS),
+            addresses,
             members,
             departed: just_departed,
             gone_seeds: self.stats.gone_seeds.iter().copied().collect(),

@@ -106,12 +106,14 @@ impl Driver {
     fn remove_workers(&mut self, now: Time, address: Option<SocketAddr>) {
         let Some(address) = address else { return };
         for Member { name, address: other, standing, .. } in self.core.members(now.moment) {
-            if standing != MemberState::Live
+            // A node that has left has no description.
+            let is_worker = self.core.description_of(&name).map_or_else(
+                || host_of_worker(&name).is_some(),
+                |value| NodeDescription::from_value(&value).python,
+            );
+            if is_worker
+                && standing != MemberState::Live
                 && is_same_machine(other.ip(), address.ip())
-                && self
-                    .core
-                    .description_of(&name)
-                    .is_some_and(|value| NodeDescription::from_value(&value).python)
                 && self.core.remove(now, &name).is_ok()
             {
                 self.on_node_removed(Some(other));

@@ -198,6 +198,8 @@ impl DriverStateView<'_> {
         let [(_, live_count), (_, unreachable_count), _] = self.core.member_counts();
         if live_count <= 1 && unreachable_count > 0 {
             Some(ISOLATION_WARNING.into())
+        } else if self.is_told_of_missing_machine() {
+            Some("this node is cut off, because a node of its machine misses another machine: see that node's warnings".into())
         } else {
             self.silent_seeds_warning()
         }

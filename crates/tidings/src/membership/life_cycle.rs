@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{ContactState, is_same_machine};
-use tidings_core::{Heartbeat, Member, MemberState, NodeId, NodeName, UnresponsiveNodes};
+use tidings_core::internal::{ContactState, SimulatorHooks as _, is_same_machine};
+use tidings_core::{Gossiper, Heartbeat, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
 use tidings_services::{Isolation, LookupState, NodeDescription, decide_state};
 
 use crate::diagnostics::status_builder::DriverStateView;
@@ -73,7 +73,10 @@ pub async fn is_only_participant(node: &Node) -> Result<bool, Error> {
 
 /// Returns whether `node` expects a member on another machine, even one that is down.
 pub async fn expects_other_machine(node: &Node) -> Result<bool, Error> {
-    node.inspect_state(|view| view.knows_other_machine() || view.misses_other_machine()).await
+    node.inspect_state(|view| {
+        view.core.expected_peers().any(|peer| view.is_elsewhere(peer.ip)) || view.misses_other_machine()
+    })
+    .await
 }
 
 /// Tells a `node` that remembers no peers whether it misses another machine. That ends when it meets one.
@@ -88,7 +91,7 @@ pub async fn set_misses_other_machine(node: &Node, misses_other_machine: bool) -
 /// Returns for how long a cluster that `node` does not know may still contact it, or `None` if it has yet to join one.
 pub async fn time_left_for_contact(node: &Node) -> Result<Option<Duration>, Error> {
     node.inspect_state(|view| {
-        let joined_at = view.stats.life_cycle.joined_at.filter(|_| view.has_members_keys())?;
+        let joined_at = view.stats.life_cycle.joined_at.filter(|_| !view.lacks_other_machines())?;
         Some((joined_at + view.core.config().interval * SEARCH_INTERVALS).since(view.now.moment))
     })
     .await
@@ -142,20 +145,28 @@ impl DriverStateView<'_> {
         !is_same_machine(ip, self.core.address().ip())
     }
 
-    fn knows_other_machine(&self) -> bool {
-        self.core.expected_peers().any(|peer| self.is_elsewhere(peer.ip))
+    /// Returns the IP addresses of the peers on other machines whose keys have arrived.
+    fn met_machines(&self) -> impl Iterator<Item = IpAddr> {
+        let awaited: Vec<_> = self.core.lag_by_owner(self.now.moment).keys().map(NodeName::id).collect();
+        let has_keys = move |id| has_state_of(self.core, id) && !awaited.contains(&id);
+        let peers = self.core.expected_peers();
+        peers.filter(move |peer| self.is_elsewhere(peer.ip) && has_keys(peer.id)).map(|peer| peer.ip)
     }
 
     /// Returns whether a member may run on a machine that this node has not met since its start.
     fn misses_other_machine(&self) -> bool {
-        let is_told_by_peer =
-            !self.stats.life_cycle.peers_missing_a_machine.is_empty() && !self.knows_other_machine();
-        is_told_by_peer || self.remembers_unmet_machine()
+        self.remembers_unmet_machine() || self.is_told_of_missing_machine()
     }
 
-    /// Returns whether this node has the members' keys. Its own machine cannot give it those of the others.
-    pub(crate) fn has_members_keys(&self) -> bool {
-        self.has_joined() && (!self.misses_other_machine() || self.knows_other_machine())
+    /// Returns whether this node has no memory of its own, and a node of its machine misses another machine.
+    pub(crate) fn is_told_of_missing_machine(&self) -> bool {
+        let LifeCycle { has_run_before, peers_missing_a_machine, .. } = &self.stats.life_cycle;
+        !has_run_before && !peers_missing_a_machine.is_empty() && self.met_machines().next().is_none()
+    }
+
+    /// Returns whether this node has met only its own machine, which cannot give it the keys of the others.
+    pub(crate) fn lacks_other_machines(&self) -> bool {
+        self.misses_other_machine() && self.met_machines().next().is_none()
     }
 
     fn remembers_unmet_machine(&self) -> bool {
@@ -230,18 +241,12 @@ impl Driver {
         if !is_state_due && reviewed_counts == Some(self.core.member_counts()) {
             return;
         }
-        let knows_other_machine = view.knows_other_machine();
-        let is_expected =
-            |id: &NodeId| self.core.member_state(*id).is_some_and(|state| state != MemberState::Departed);
-        self.stats.life_cycle.peers_missing_a_machine.retain(is_expected);
-        self.stats.life_cycle.is_told_of_other_machine &= !knows_other_machine;
-        let is_met = |ip| self.core.expected_peers().any(|peer| is_same_machine(peer.ip, ip));
-        self.stats.life_cycle.remembered_addresses.retain(|address| !is_met(address.ip()));
+        self.forget_missing_machines_that_are_back(now);
         let view = DriverStateView { core: &self.core, now, stats: &self.stats };
         let misses_other_machine = view.misses_other_machine();
         let announces_missing_machine = (has_joined || round >= ANNOUNCEMENT_ROUND)
-            && !knows_other_machine
-            && view.remembers_unmet_machine();
+            && view.remembers_unmet_machine()
+            && view.lacks_other_machines();
         let is_alone = !has_joined && view.has_searched_in_vain();
         let life_cycle = &mut self.stats.life_cycle;
         life_cycle.reviewed_round = Some(round);
@@ -270,4 +275,24 @@ impl Driver {
             publish_own_description(&mut self.core, now, &self.own_description);
         }
     }
+
+    fn forget_missing_machines_that_are_back(&mut self, now: Time) {
+        let is_expected =
+            |id: &NodeId| self.core.member_state(*id).is_some_and(|state| state != MemberState::Departed);
+        self.stats.life_cycle.peers_missing_a_machine.retain(is_expected);
+        let view = DriverStateView { core: &self.core, now, stats: &self.stats };
+        if view.remembers_unmet_machine() {
+            let met: Vec<_> = view.met_machines().collect();
+            let life_cycle = &mut self.stats.life_cycle;
+            life_cycle.is_told_of_other_machine &= met.is_empty();
+            life_cycle
+                .remembered_addresses
+                .retain(|address| !met.iter().any(|ip| is_same_machine(*ip, address.ip())));
+        }
+    }
+}
+
+/// Every node writes its description first, so an empty replica is one that has not arrived.
+pub(crate) fn has_state_of(core: &Gossiper, node: NodeId) -> bool {
+    core.replica(node).is_some_and(|replica| replica.max_version().0 > 0)
 }

@@ -20,7 +20,7 @@ pub(crate) struct LifeCycle {
     /// Whether a node without saved state still expects to be contacted by a cluster that it has forgotten.
     pub(crate) is_searching: bool,
     /// The addresses of the peers in the previous run, unless this run has met their machines.
-    pub(super) remembered_addresses: Vec<SocketAddr>,
+    pub(crate) remembered_addresses: Vec<SocketAddr>,
     /// Whether the Python package remembers another machine for this node.
     pub(super) is_told_of_other_machine: bool,
     /// The peers that have announced that they miss another machine.

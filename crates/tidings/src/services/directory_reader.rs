@@ -101,7 +101,7 @@ impl DriverStateView<'_> {
             let members = nodes.iter().map(|state| &state.member);
             let mut inputs = MembershipInputs::read(self, members.clone());
             // A node that has joined still counts as joined if its seeds change.
-            inputs.has_joined |= had_joined;
+            inputs.has_joined |= had_joined && !self.lacks_other_machines();
             Directory::with_membership(nodes, &inputs.unresponsive, inputs.build(members))
         };
         // Another reader may have refreshed the directory while this one waited for the driver.
@@ -128,7 +128,7 @@ impl MembershipInputs {
             isolation: view.isolation(members, &unresponsive),
             unresponsive,
             encoded_descriptions: view.core.descriptions(),
-            has_joined: view.has_members_keys(),
+            has_joined: view.has_joined() && !view.lacks_other_machines(),
         }
     }
 

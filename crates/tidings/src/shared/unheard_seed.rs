@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use tidings_core::internal::SimulatorHooks as _;
-use tidings_core::{Gossiper, Heartbeat, MemberState, NodeId, SharedError, Time};
+use tidings_core::{Heartbeat, MemberState, NodeId, SharedError, Time};
 use tidings_services::NodeDescription;
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
 use crate::driver::own_description::publish_own_description;
 use crate::membership::join_status::UnheardSeeds;
+use crate::membership::life_cycle::has_state_of;
 
 /// The round in which a node that has not joined first publishes its silent seeds. Those that run have answered by then.
 const FIRST_PUBLISH_ROUND: Heartbeat = Heartbeat(3);
@@ -127,11 +127,6 @@ impl Driver {
             publish_own_description(&mut self.core, self.clock.now(), &self.own_description);
         }
     }
-}
-
-/// Every node writes its description first, so an empty replica is one that has not arrived.
-fn has_state_of(core: &Gossiper, node: NodeId) -> bool {
-    core.replica(node).is_some_and(|replica| replica.max_version().0 > 0)
 }
 
 /// Returns a seed that has never answered a live peer, with the name of that peer. Call it once this node's own seeds

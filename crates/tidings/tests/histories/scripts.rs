@@ -141,7 +141,9 @@ async fn rebooted_machine_is_cut_off_as_a_whole() {
     let nodes = [(1, true), (1, false), (2, true)].map(|(machine, has_disk)| NodeSpec { machine, has_disk });
     let mut cluster = Cluster::new(&History { nodes: nodes.to_vec(), seed_count: 3, ..History::default() });
     cluster.run(&[Start(0), Start(1), Start(2), SETTLE, Write(0), SETTLE, Unplug(0)]).await.unwrap();
-    cluster.run(&[Crash(0), Crash(1), Start(0), Start(1), SETTLE, Write(1), SETTLE]).await.unwrap();
+    for _ in 0..2 {
+        cluster.run(&[Crash(0), Crash(1), Start(0), Start(1), SETTLE, Write(1), SETTLE]).await.unwrap();
+    }
     for node in 0..2 {
         let answers = cluster.answers(node).await;
         assert!(answers.is_cut_off() && answers.keys.is_some(), "{answers:?}");

@@ -202,3 +202,17 @@ def test_workers_are_counted_and_removed_with_their_machine(cleanup, new_worker,
     agent.run(f"remove {names[0]}")
     wait_until(lambda: not agent.status()["unreachable"] and not agent.status().get("missing"))
     agent.run(f"remove {names[1]}")
+
+
+def test_agent_that_saw_a_host_leave_ignores_a_worker_that_misses_it(cleanup, new_worker):
+    address = f"127.0.0.1:{free_port()}"
+    agent = Agent(cleanup, address, seed=address, flags="")
+    arguments = [{"data_dir": f"host-{host}", "listen": f"127.0.0.{host}:{free_port()}"} for host in (2, 1)]
+    remote, local = [new_worker(seeds=[address], key=KEY, **each) for each in arguments]
+    for worker in (remote, local):
+        worker.run("node.set('color', 'red')")
+    for worker in (local, remote):
+        worker.run("node.close()")
+    assert local.run("node.start(60).set('color', 'blue')") is False
+    agent.run("shared set color green")
+    agent.run("shared export")

@@ -1,5 +1,6 @@
 //! Gathers what decides the node's state (docs/readiness.md), and passes the result on to the core.
 
+use std::cell::LazyCell;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -147,7 +148,9 @@ impl DriverStateView<'_> {
 
     /// Returns the IP addresses of the peers on other machines whose keys have arrived.
     fn met_machines(&self) -> impl Iterator<Item = IpAddr> {
-        let awaited: Vec<_> = self.core.lag_by_owner(self.now.moment).keys().map(NodeName::id).collect();
+        let awaited = LazyCell::new(|| {
+            Vec::from_iter(self.core.lag_by_owner(self.now.moment).keys().map(NodeName::id))
+        });
         let has_keys = move |id| has_state_of(self.core, id) && !awaited.contains(&id);
         let peers = self.core.expected_peers();
         peers.filter(move |peer| self.is_elsewhere(peer.ip) && has_keys(peer.id)).map(|peer| peer.ip)
@@ -160,8 +163,9 @@ impl DriverStateView<'_> {
 
     /// Returns whether this node has no memory of its own, and a node of its machine misses another machine.
     pub(crate) fn is_told_of_missing_machine(&self) -> bool {
-        let LifeCycle { has_run_before, peers_missing_a_machine, .. } = &self.stats.life_cycle;
-        !has_run_before && !peers_missing_a_machine.is_empty() && self.met_machines().next().is_none()
+        let LifeCycle { has_run_before, has_met_other_machine, peers_missing_a_machine, .. } =
+            &self.stats.life_cycle;
+        !has_run_before && !has_met_other_machine && !peers_missing_a_machine.is_empty()
     }
 
     /// Returns whether this node has met only its own machine, which cannot give it the keys of the others.
@@ -281,9 +285,10 @@ impl Driver {
             |id: &NodeId| self.core.member_state(*id).is_some_and(|state| state != MemberState::Departed);
         self.stats.life_cycle.peers_missing_a_machine.retain(is_expected);
         let view = DriverStateView { core: &self.core, now, stats: &self.stats };
-        if view.remembers_unmet_machine() {
+        if view.remembers_unmet_machine() || !self.stats.life_cycle.has_met_other_machine {
             let met: Vec<_> = view.met_machines().collect();
             let life_cycle = &mut self.stats.life_cycle;
+            life_cycle.has_met_other_machine |= !met.is_empty();
             life_cycle.is_told_of_other_machine &= met.is_empty();
             life_cycle
                 .remembered_addresses

@@ -25,6 +25,7 @@ pub(crate) struct LifeCycle {
     pub(super) is_told_of_other_machine: bool,
     /// The peers that have announced that they miss another machine.
     pub(super) peers_missing_a_machine: BTreeSet<NodeId>,
+    pub(super) has_met_other_machine: bool,
     pub(crate) joined_at: Option<Moment>,
     /// Whether a former member has searched for its cluster in vain.
     pub(super) has_restarted_alone: bool,

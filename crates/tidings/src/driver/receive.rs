@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tidings_core::internal::is_same_machine;
 use tidings_core::internal::{Body, MessageParts};
 use tidings_core::{Message, MessageSource, Mode, Moment, NodeId, StreamEnd, StreamId};
 use tokio::time::Instant;
@@ -220,6 +221,7 @@ impl Driver {
         let ip = self.core.advertised_ip(sender).unwrap_or(from.ip());
         // A node in push mode expects no replies, so any datagram has to do.
         let is_reply = is_reply || self.core.config().mode == Mode::Push;
+        self.stats.life_cycle.has_heard_other_machine |= !is_same_machine(ip, self.core.address().ip());
         // The message may have changed the members.
         self.review_life_cycle_if_due();
         let history = &mut self.stats.life_cycle.contact_history;

@@ -173,6 +173,12 @@ impl DriverStateView<'_> {
         self.misses_other_machine() && self.met_machines().next().is_none()
     }
 
+    /// Returns whether this node knows other machines only from its own, which may be cut off. It must forget nobody then.
+    fn awaits_first_contact(&self) -> bool {
+        !self.stats.life_cycle.has_heard_other_machine
+            && self.core.expected_peers().any(|peer| peer.is_neighbour && self.is_elsewhere(peer.ip))
+    }
+
     fn remembers_unmet_machine(&self) -> bool {
         let LifeCycle { remembered_addresses, is_told_of_other_machine, .. } = &self.stats.life_cycle;
         *is_told_of_other_machine
@@ -269,9 +275,10 @@ impl Driver {
             != misses_other_machine
             || is_state_due
         {
-            let is_cut_off =
-                DriverStateView { core: &self.core, now, stats: &self.stats }.state().is_cut_off();
-            self.core.set_contact(now, ContactState { is_cut_off, misses_other_machine });
+            let view = DriverStateView { core: &self.core, now, stats: &self.stats };
+            let is_cut_off = view.state().is_cut_off();
+            let may_be_cut_off = is_cut_off || has_joined && view.awaits_first_contact();
+            self.core.set_contact(now, ContactState { is_cut_off: may_be_cut_off, misses_other_machine });
             self.stats.shared_directory.set_cut_off(is_cut_off);
         }
         if self.own_description.misses_machine != announces_missing_machine {

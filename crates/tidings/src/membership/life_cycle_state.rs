@@ -26,6 +26,8 @@ pub(crate) struct LifeCycle {
     /// The peers that have announced that they miss another machine.
     pub(super) peers_missing_a_machine: BTreeSet<NodeId>,
     pub(super) has_met_other_machine: bool,
+    /// Whether a datagram has come from another machine in this run.
+    pub(crate) has_heard_other_machine: bool,
     pub(crate) joined_at: Option<Moment>,
     /// Whether a former member has searched for its cluster in vain.
     pub(super) has_restarted_alone: bool,

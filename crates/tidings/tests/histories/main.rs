@@ -27,6 +27,8 @@ use crate::cluster::Cluster;
 use crate::history::History;
 
 const SAMPLE: Range<u64> = 0..40;
+/// Seeds that have found faults.
+const REGRESSIONS: [u64; 3] = [1_381, 2_407, 2_661];
 
 /// Runs `history` until all faults have healed, and returns the outcome with the trace of all answers.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -65,6 +67,13 @@ fn no_history_breaks_a_promise() {
         }
     }
     assert!(seeds_by_promise.is_empty(), "{seeds_by_promise:?}");
+}
+
+#[test]
+fn earlier_faults_stay_fixed() {
+    for seed in REGRESSIONS {
+        assert_eq!(broken_promise(&History::generate(seed)), None, "seed {seed}");
+    }
 }
 
 #[test]

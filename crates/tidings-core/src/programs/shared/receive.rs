@@ -10,6 +10,7 @@ use super::page_server::Snapshot;
 use super::pull::PullProgress;
 use super::sources::Source;
 use crate::protocol::transfer::store_link::StoreLink;
+use crate::types::machine::is_same_machine;
 use crate::types::node_name::NodeId;
 use crate::types::time::{Moment, Time, WallClock};
 use crate::wire::store_message::{Page, StoreBody, StorePiece, WriteRange};
@@ -19,6 +20,12 @@ use crate::wire::transport::{StreamEnd, StreamId};
 const MAX_INCOMPLETE_PUSHES: usize = 64;
 /// An upper bound on what a push adds to its entries.
 const PUSH_OVERHEAD: usize = 32;
+
+/// A new node can send a receipt before its state has arrived. Only the datagram's source shows its machine then.
+fn is_on_own_machine(link: &StoreLink<'_>, peer: NodeId, source: SocketAddr) -> bool {
+    let address = link.cluster.endpoint(peer).map_or(source, |endpoint| endpoint.address());
+    is_same_machine(address.ip(), link.cluster.own_endpoint().address().ip())
+}
 
 impl Participant {
     pub(crate) fn on_datagram(
@@ -32,7 +39,8 @@ impl Participant {
             StoreBody::Digest { digest, wants_response, unconfirmed } => {
                 self.on_digest(link, peer, digest, wants_response, unconfirmed);
             }
-            StoreBody::Receipt(_) if self.survey.needs_other_machine && link.is_local(peer) => {}
+            StoreBody::Receipt(_)
+                if self.survey.needs_other_machine && is_on_own_machine(link, peer, address) => {}
             StoreBody::Receipt(writes) => {
                 let has_confirmed = self.confirmations.on_receipt(writes);
                 self.on_confirmed(has_confirmed);

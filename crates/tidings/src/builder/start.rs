@@ -122,7 +122,7 @@ impl Builder {
         self.require_key(is_loopback_only)?;
         let local_address = self.local_address_state(address);
         let shared_address = local_address.address.clone();
-        let (disk, recovered) = self.open_data_dir(&name).await?;
+        let (disk, recovered) = self.open_data_dir(&name, address).await?;
         let mut config = self.core_config(listen, &sockets);
         let mut clock = memory_network::clock_for(self.network.as_ref());
         let encryption =
@@ -247,6 +247,10 @@ impl Builder {
         Ok(diagnosis)
     }
 
+    fn is_reachable_from_other_machines(&self, address: SocketAddr) -> bool {
+        self.network.as_ref().map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes)
+    }
+
     /// Takes in what the data directory says about the previous run, and drops the `peers` that are not to be remembered.
     fn begin_life_cycle(
         &self,
@@ -254,10 +258,7 @@ impl Builder {
         has_intact_state: bool,
         address: SocketAddr,
     ) -> LifeCycle {
-        let is_reachable = self
-            .network
-            .as_ref()
-            .map_or(!address.ip().to_canonical().is_loopback(), Network::has_several_nodes);
+        let is_reachable = self.is_reachable_from_other_machines(address);
         let has_run_before = has_intact_state && !peers.is_starting;
         if !self.remembers_peers {
             let SavedPeers { has_empty_store, is_starting, .. } = *peers;
@@ -373,14 +374,19 @@ impl Builder {
     }
 
     /// Opens the data directory, if one is configured, and recovers the state that is saved in it.
-    async fn open_data_dir(&self, name: &NodeName) -> Result<(Option<Disk>, RecoveredState), Error> {
+    async fn open_data_dir(
+        &self,
+        name: &NodeName,
+        address: SocketAddr,
+    ) -> Result<(Option<Disk>, RecoveredState), Error> {
         let former_name = self.renamed_from.as_deref().map(NodeName::new).transpose()?;
         let Some(dir) = self.data_dir.as_deref() else { return Ok(Default::default()) };
         let try_open = || std::future::ready(Disk::open(dir, name, former_name.as_ref()));
         let (disk, mut recovered) =
             resource_reservations::retry_while_in_use(ExclusiveResource::directory(dir), try_open).await?;
         recovered.damage.log();
-        if recovered.saved_state.is_none() {
+        let may_have_cluster = !self.seeds.is_empty() || self.is_reachable_from_other_machines(address);
+        if recovered.saved_state.is_none() && may_have_cluster {
             disk.mark_as_starting().map_err(|source| Error::DataDir { path: dir.to_owned(), source })?;
             recovered.peers.is_starting = true;
         }

@@ -4,15 +4,15 @@ use std::cell::LazyCell;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tidings_core::internal::{ContactState, SimulatorHooks as _, is_same_machine};
-use tidings_core::{Gossiper, Heartbeat, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
+use tidings_core::internal::{ContactState, is_same_machine};
+use tidings_core::{Heartbeat, Member, MemberState, NodeId, NodeName, Time, UnresponsiveNodes};
 use tidings_services::{Isolation, LookupState, NodeDescription, decide_state};
 
 use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
 use crate::driver::own_description::publish_own_description;
 use crate::error::Error;
-use crate::membership::life_cycle_state::{LifeCycle, MAX_TAKEOVER_DELAY};
+use crate::membership::life_cycle_state::{LifeCycle, MAX_TAKEOVER_DELAY, has_state_of};
 use crate::node::Node;
 use crate::services::shared_directory::WAKE_SETTLING_TIME;
 
@@ -302,9 +302,4 @@ impl Driver {
                 .retain(|address| !met.iter().any(|ip| is_same_machine(*ip, address.ip())));
         }
     }
-}
-
-/// Every node writes its description first, so an empty replica is one that has not arrived.
-pub(crate) fn has_state_of(core: &Gossiper, node: NodeId) -> bool {
-    core.replica(node).is_some_and(|replica| replica.max_version().0 > 0)
 }

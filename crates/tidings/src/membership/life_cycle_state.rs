@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tidings_core::{Heartbeat, MemberState, Moment, NodeId};
+use tidings_core::internal::SimulatorHooks as _;
+use tidings_core::{Gossiper, Heartbeat, MemberState, Moment, NodeId};
 use tidings_services::ContactHistory;
 
 /// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
@@ -63,4 +64,9 @@ impl LifeCycle {
     pub(crate) fn has_finished_start(&self, has_peers: bool, now: Moment) -> bool {
         self.joined_at.is_some_and(|joined_at| !has_peers || now >= joined_at + MAX_TAKEOVER_DELAY)
     }
+}
+
+/// Every node writes its description first, so an empty replica is one that has not arrived.
+pub(crate) fn has_state_of(core: &Gossiper, node: NodeId) -> bool {
+    core.replica(node).is_some_and(|replica| replica.max_version().0 > 0)
 }

@@ -11,7 +11,7 @@ use crate::diagnostics::status_builder::DriverStateView;
 use crate::driver::Driver;
 use crate::driver::own_description::publish_own_description;
 use crate::membership::join_status::UnheardSeeds;
-use crate::membership::life_cycle::has_state_of;
+use crate::membership::life_cycle_state::has_state_of;
 
 /// The round in which a node that has not joined first publishes its silent seeds. Those that run have answered by then.
 const FIRST_PUBLISH_ROUND: Heartbeat = Heartbeat(3);

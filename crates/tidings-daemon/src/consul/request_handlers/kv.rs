@@ -81,7 +81,7 @@ impl ConsulApi {
         if read.store.is_empty() && self.never_saved_keys {
             // A 404 has no room for a warning, so a cluster that the seeds do not know gets time to make contact.
             let wait = time_left_for_contact(&self.app_state.node).await?;
-            let wait = wait.ok_or_else(|| Error::Shared(SharedError::NotJoined))?;
+            let wait = wait.ok_or(Error::Shared(SharedError::NotJoined))?;
             if !wait.is_zero() {
                 let shared = self.app_state.node.shared()?;
                 self.app_state.block_on_shared(wait, shared.changed("", read.store.prefix_index(""))).await?;

@@ -11,8 +11,8 @@ use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
 use tidings::internal::shared::{SavedMap, has_whole_store, saved_map};
 use tidings::internal::{
-    expects_other_machine, found_on_own_machine, restore_key_files, set_misses_other_machine,
-    set_rate_limit_head_start,
+    are_other_machines_gone, expects_other_machine, found_on_own_machine, restore_key_files,
+    set_misses_other_machine, set_rate_limit_head_start,
 };
 use tidings::shared::SharedReader;
 use tidings::{Error, MemberState, NodeName, Value};
@@ -247,6 +247,10 @@ impl Node {
 
     fn found(&self) -> PyResult<Future> {
         self.call(async |node| found_on_own_machine(&node).await)
+    }
+
+    fn are_other_machines_gone(&self) -> PyResult<Future> {
+        self.call(async |node| are_other_machines_gone(&node).await)
     }
 
     fn set_misses_other_machine(&self, misses_other_machine: bool) -> PyResult<Future> {

@@ -216,3 +216,20 @@ def test_agent_that_saw_a_host_leave_ignores_a_worker_that_misses_it(cleanup, ne
     assert local.run("node.start(60).set('color', 'blue')") is False
     agent.run("shared set color green")
     agent.run("shared export")
+
+
+def test_workers_forget_a_host_that_their_agent_has_removed(cleanup, new_worker, tmp_path):
+    address = f"127.0.0.1:{free_port()}"
+    local = Agent(cleanup, address, address)
+    remote = Agent(cleanup, f"127.0.0.2:{free_port()}", address)
+    local.run("wait --at-least 2 --shared")
+    arguments = {"data_dir": "workers", "listen": f"127.0.0.1:{free_port()}", "seeds": [address], "key": KEY}
+    worker = new_worker(**arguments)
+    assert worker.run("node.start(60).set('color', 'red', timeout=60)") is True
+    wait_until((tmp_path / "workers/shop/other-hosts").exists)
+    worker.exit()
+    kill_group(remote.process)
+    wait_until(lambda: "unreachable" in local.run("members"))
+    local.run("remove agent-2")
+    worker = new_worker(**arguments)
+    wait_until(lambda: worker.run("node.start(60).set('color', 'blue', timeout=60)"))

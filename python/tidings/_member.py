@@ -178,7 +178,8 @@ class Member:
         own_host = {Address.parse(node.address).host}
         hosts = {Address.parse(address).host for _, address, _ in wait(node.members())} - own_host
         self._has_met_other_host |= bool(hosts)
-        if self._has_met_other_host:
+        # An agent on this host may have seen the others go while no worker was running.
+        if self._has_met_other_host or (self._missing_hosts and wait(node.are_other_machines_gone())):
             with suppress(OSError):
                 self._directory.save_other_hosts(hosts)
         self._missing_hosts = set() if self._has_met_other_host else self._directory.other_hosts() - own_host

@@ -85,10 +85,10 @@ pub struct NodeDescription {
     /// report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takeover: bool,
-    /// Whether the node remembers another machine, and has met none since its start. Releases before 0.3.0 do not
-    /// report this.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub misses_machine: bool,
+    /// `true` if the node remembers another machine, and has met none since its start. `false` tells the Python workers
+    /// of its machine that no other machine is left. Releases before 0.3.0 do not report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub misses_machine: Option<bool>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.

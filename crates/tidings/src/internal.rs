@@ -12,8 +12,8 @@ pub use crate::encryption::installation::has_saved_keys;
 pub use crate::encryption::node_methods::{is_current_key, reload_keys_and_check_peers, restore_key_files};
 pub use crate::membership::join::found_on_own_machine;
 pub use crate::membership::life_cycle::{
-    LifeCycleStatus, expects_other_machine, is_only_participant, life_cycle, set_misses_other_machine,
-    time_left_for_contact,
+    LifeCycleStatus, are_other_machines_gone, expects_other_machine, is_only_participant, life_cycle,
+    set_misses_other_machine, time_left_for_contact,
 };
 pub use crate::node::change_watchers::watch_all_events;
 pub use crate::rate_limit::set_rate_limit_head_start;

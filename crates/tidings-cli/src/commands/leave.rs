@@ -16,7 +16,7 @@ pub fn run_leave(client_args: &ClientArgs) -> Result<(), CliError> {
     })?;
     if output::parse_response::<LeaveResponseBody>(&body)?.cut_off {
         print_warning(
-            "the node was cut off, so its departure and its last writes are unconfirmed: keep its data directory",
+            "the node was cut off, so its departure and its last writes are unconfirmed: keep any data directory that it has",
         );
     }
     Ok(())

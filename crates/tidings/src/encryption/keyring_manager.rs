@@ -231,10 +231,10 @@ impl KeyringManager<'_> {
             if node == *self.core.name() {
                 continue;
             }
-            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, misses_machine, .. } =
-                NodeDescription::from_value(&description);
+            let description = NodeDescription::from_value(&description);
             adopt_missing_members(self.core, self.stats, &node);
-            self.stats.life_cycle.on_description(node.id(), misses_machine);
+            self.stats.life_cycle.on_description(node.id(), &description);
+            let NodeDescription { keyring, moved_to, keys, keys_unsaved, disk, .. } = description;
             self.stats.has_seed_news = true;
             if disk {
                 self.stats.nodes_with_disk.insert(node.clone());

@@ -80,6 +80,19 @@ pub async fn expects_other_machine(node: &Node) -> Result<bool, Error> {
     .await
 }
 
+/// Returns whether a live peer on the machine of `node` knows that the cluster has no other machine.
+pub async fn are_other_machines_gone(node: &Node) -> Result<bool, Error> {
+    node.inspect_state(|view| {
+        let members = view.core.members(view.now.moment);
+        let is_local =
+            |peer: &&Member| peer.standing == MemberState::Live && !view.is_elsewhere(peer.address.ip());
+        let mut descriptions =
+            members.iter().filter(is_local).filter_map(|peer| view.core.description_of(&peer.name));
+        descriptions.any(|value| NodeDescription::from_value(&value).misses_machine == Some(false))
+    })
+    .await
+}
+
 /// Tells a `node` that remembers no peers whether it misses another machine. That ends when it meets one.
 pub async fn set_misses_other_machine(node: &Node, misses_other_machine: bool) -> Result<(), Error> {
     node.run_in_driver(move |driver, _| {
@@ -186,6 +199,17 @@ impl DriverStateView<'_> {
                 && self.expected_missing_count() > 0
     }
 
+    /// Returns what this node tells its own machine about the others. Only one that `saves_peers` can rule them out.
+    fn missing_machine_announcement(&self, saves_peers: bool) -> Option<bool> {
+        if self.remembers_unmet_machine() && self.lacks_other_machines() {
+            return (self.has_joined() || self.core.heartbeat() >= ANNOUNCEMENT_ROUND).then_some(true);
+        }
+        let LifeCycle { has_run_before, has_met_other_machine, has_met_worker, .. } = self.stats.life_cycle;
+        let knows_machines = saves_peers && (has_run_before || has_met_other_machine) && self.has_joined();
+        let is_elsewhere = || self.core.expected_peers().any(|peer| self.is_elsewhere(peer.ip));
+        (has_met_worker && knows_machines && !is_elsewhere()).then_some(false)
+    }
+
     /// Returns whether this node is the only one that its cluster has, as far as it can tell.
     pub(crate) fn is_only_member(&self) -> bool {
         (self.has_joined() || self.has_nobody_to_contact()) && self.core.expected_peers().next().is_none()
@@ -254,9 +278,7 @@ impl Driver {
         self.forget_missing_machines_that_are_back(now);
         let view = DriverStateView { core: &self.core, now, stats: &self.stats };
         let misses_other_machine = view.misses_other_machine();
-        let announces_missing_machine = (has_joined || round >= ANNOUNCEMENT_ROUND)
-            && view.remembers_unmet_machine()
-            && view.lacks_other_machines();
+        let announcement = view.missing_machine_announcement(self.own_description.disk);
         let is_alone = !has_joined && view.has_searched_in_vain();
         let life_cycle = &mut self.stats.life_cycle;
         life_cycle.reviewed_round = Some(round);
@@ -281,8 +303,8 @@ impl Driver {
             self.core.set_contact(now, ContactState { is_cut_off: may_be_cut_off, misses_other_machine });
             self.stats.shared_directory.set_cut_off(is_cut_off);
         }
-        if self.own_description.misses_machine != announces_missing_machine {
-            self.own_description.misses_machine = announces_missing_machine;
+        if self.own_description.misses_machine != announcement {
+            self.own_description.misses_machine = announcement;
             publish_own_description(&mut self.core, now, &self.own_description);
         }
     }

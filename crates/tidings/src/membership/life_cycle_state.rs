@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidings_core::internal::SimulatorHooks as _;
 use tidings_core::{Gossiper, Heartbeat, MemberState, Moment, NodeId};
-use tidings_services::ContactHistory;
+use tidings_services::{ContactHistory, NodeDescription};
 
 /// How long after a node has joined its peers have returned the counts that it has lost, or have announced that.
 pub(crate) const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(3);
@@ -27,6 +27,7 @@ pub(crate) struct LifeCycle {
     /// The peers that have announced that they miss another machine.
     pub(super) peers_missing_a_machine: BTreeSet<NodeId>,
     pub(super) has_met_other_machine: bool,
+    pub(super) has_met_worker: bool,
     /// Whether a datagram has come from another machine in this run.
     pub(crate) has_heard_other_machine: bool,
     pub(crate) joined_at: Option<Moment>,
@@ -52,7 +53,9 @@ impl LifeCycle {
         }
     }
 
-    pub(crate) fn on_description(&mut self, peer: NodeId, misses_machine: bool) {
+    pub(crate) fn on_description(&mut self, peer: NodeId, description: &NodeDescription) {
+        self.has_met_worker |= description.python;
+        let misses_machine = description.misses_machine == Some(true);
         let peers = &mut self.peers_missing_a_machine;
         let has_changed = if misses_machine { peers.insert(peer) } else { peers.remove(&peer) };
         if has_changed {

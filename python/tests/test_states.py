@@ -53,10 +53,11 @@ STOPPING = {operation: "fails" for operation in COMMANDS if operation != "publis
 
 
 class Agent:
-    def __init__(self, cleanup, address, seed, flags="--ready-alone-after never"):
+    def __init__(self, cleanup, address, seed, flags="--ready-alone-after never", data_dir=None):
         self.api, self.consul, self.dns = free_port(), free_port(), free_port()
         name = "agent-" + address.partition(":")[0].rpartition(".")[2]
-        flags += f" --name {name} --cluster shop --key-file key --listen {address} --seed {seed} --data-dir {name}"
+        flags += f" --name {name} --cluster shop --key-file key --listen {address} --seed {seed}"
+        flags += f" --data-dir {data_dir or name}"
         ports = f"--consul 127.0.0.1:{self.consul} --consul-kv on --dns 127.0.0.1:{self.dns}"
         self.environment = {"TIDINGS_API": f"127.0.0.1:{self.api}"}
         self.process = start_group([AGENT, "agent", *flags.split(), *ports.split()], env=self.environment)
@@ -206,7 +207,8 @@ def test_workers_are_counted_and_removed_with_their_machine(cleanup, new_worker,
 
 def test_agent_that_saw_a_host_leave_ignores_a_worker_that_misses_it(cleanup, new_worker):
     address = f"127.0.0.1:{free_port()}"
-    agent = Agent(cleanup, address, seed=address, flags="")
+    # With a disk, the agent could tell the worker that no other machine is left.
+    agent = Agent(cleanup, address, seed=address, flags="", data_dir="off")
     arguments = [{"data_dir": f"host-{host}", "listen": f"127.0.0.{host}:{free_port()}"} for host in (2, 1)]
     remote, local = [new_worker(seeds=[address], key=KEY, **each) for each in arguments]
     for worker in (remote, local):
@@ -229,7 +231,7 @@ def test_workers_forget_a_host_that_their_agent_has_removed(cleanup, new_worker,
     wait_until((tmp_path / "workers/shop/other-hosts").exists)
     worker.exit()
     kill_group(remote.process)
-    wait_until(lambda: "unreachable" in local.run("members"))
+    wait_until(lambda: local.status()["unreachable"])
     local.run("remove agent-2")
     worker = new_worker(**arguments)
     wait_until(lambda: worker.run("node.start(60).set('color', 'blue', timeout=60)"))

@@ -17,9 +17,14 @@ pub(crate) struct Counters(ProcessLocal<ExpiringCounters>);
 
 #[pymethods]
 impl Counters {
-    fn increment(&self, key: &str, amount: i64, ttl: f64) -> PyResult<(u64, f64)> {
+    fn increment(&self, key: &str, amount: i64, ttl: f64, limit: Option<u64>) -> PyResult<(u64, f64)> {
         let ttl = Duration::try_from_secs_f64(ttl).unwrap_or(Duration::MAX);
-        self.0.get_unchecked().increment(key, amount, ttl).map(to_tuple).map_err(to_exception)
+        let counters = self.0.get_unchecked();
+        let count = match limit {
+            Some(limit) => counters.increment_with_limit(key, amount, ttl, limit),
+            None => counters.increment(key, amount, ttl),
+        };
+        count.map(to_tuple).map_err(to_exception)
     }
 
     fn get(&self, key: &str) -> PyResult<(u64, f64)> {

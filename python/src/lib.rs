@@ -12,6 +12,7 @@ mod node;
 mod process_local;
 mod rate_limit;
 mod stream;
+mod watch;
 
 use pyo3::prelude::*;
 

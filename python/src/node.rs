@@ -7,14 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use tidings::internal::builder::{check_safety, in_python, installation_dir, seeds_are_hosts};
-use tidings::internal::shared::{SavedMap, has_whole_store, saved_map};
+use tidings::internal::shared::{SavedMap, has_whole_store, retire_saved, saved_map};
 use tidings::internal::{
     are_other_machines_gone, expects_other_machine, found_on_own_machine, restore_key_files,
     set_misses_other_machine, set_rate_limit_head_start,
 };
-use tidings::shared::SharedReader;
+use tidings::shared::{SharedReader, SharedWrite};
 use tidings::{Error, MemberState, NodeName, Value};
 
 use crate::counters;
@@ -22,7 +23,8 @@ use crate::errors::{describe, reword, to_exception};
 use crate::future::Future;
 use crate::process_local::ProcessLocal;
 use crate::rate_limit::RateLimit;
-use crate::stream::{Source, Stream, values_by_name};
+use crate::stream::{Source, Stream};
+use crate::watch::Watch;
 
 #[pyclass(frozen, module = "tidings._native")]
 pub(crate) struct Node {
@@ -82,6 +84,19 @@ pub(crate) fn start(
     Ok(Future::new(async { started.await.map_err(|error: Error| to_exception(error)) }))
 }
 
+/// Waits until `writes` are confirmed, or until no node could do that. Returns false if another machine should have.
+async fn are_safe(
+    node: &tidings::Node,
+    writes: impl IntoIterator<Item = SharedWrite>,
+) -> Result<bool, Error> {
+    for write in writes {
+        if !write.confirmed_or_alone().await? {
+            return Ok(!expects_other_machine(node).await?);
+        }
+    }
+    Ok(true)
+}
+
 impl Node {
     fn check_writable(&self) -> PyResult<()> {
         if self.has_data_dir { Ok(()) } else { Err(crate::errors::Error::new_err(FULL_DISK_PROBLEM)) }
@@ -121,7 +136,8 @@ impl Node {
     }
 
     fn get_prefix(&self, prefix: &str) -> PyResult<BTreeMap<String, Vec<u8>>> {
-        Ok(values_by_name(&self.keys.get()?.list(prefix).map_err(to_exception)?))
+        let records = self.keys.get()?.list(prefix).map_err(to_exception)?;
+        Ok(records.iter().map(|record| (record.name().to_owned(), record.value().to_vec())).collect())
     }
 
     fn write(&self, key: String, value: Option<&[u8]>) -> PyResult<Future> {
@@ -132,24 +148,23 @@ impl Node {
                 Some(value) => node.shared()?.set(&key, value).await?,
                 None => node.shared()?.delete(&key).await?,
             };
-            Ok(write.confirmed_or_alone().await? || !expects_other_machine(&node).await?)
+            are_safe(&node, [write]).await
         })
+    }
+
+    fn set_many(&self, values: Vec<(String, PyBackedBytes)>) -> PyResult<Future> {
+        self.check_writable()?;
+        let keys = values.into_iter().map(|(key, value)| (key, Value::from(&*value), 0)).collect();
+        self.call(async move |node| are_safe(&node, node.shared()?.set_all(keys).await?).await)
     }
 
     fn delete_prefix(&self, prefix: String) -> PyResult<Future> {
         self.check_writable()?;
-        self.call(async move |node| {
-            for write in node.shared()?.delete_prefix(&prefix).await? {
-                if !write.confirmed_or_alone().await? {
-                    return Ok(!expects_other_machine(&node).await?);
-                }
-            }
-            Ok(true)
-        })
+        self.call(async move |node| are_safe(&node, node.shared()?.delete_prefix(&prefix).await?).await)
     }
 
     fn watch(&self, prefix: String) -> PyResult<Future> {
-        self.call(async move |node| Ok(Stream::new(Source::Watch(node.shared()?.watch(&prefix)))))
+        self.call(async move |node| Ok(Stream::new(Source::Watch(Watch::new(&node.shared()?, prefix)))))
     }
 
     fn publish(&self, topic: String, value: &[u8]) -> PyResult<Future> {
@@ -238,10 +253,18 @@ impl Node {
         self.call(async |node| restore_key_files(&node).await)
     }
 
-    fn merge_saved(&self, data_dir: PathBuf) -> PyResult<Future> {
-        self.call(async move |node| match node.shared()?.merge_saved(data_dir).await {
-            Err(Error::DataDir { path, source }) => Ok(Some((path, source.to_string()))),
-            result => result.map(|_| None),
+    fn merge_saved(&self, data_dir: PathBuf, is_vacant: bool) -> PyResult<Future> {
+        self.call(async move |node| {
+            let keys = node.shared()?;
+            let result = if is_vacant {
+                retire_saved(&keys, data_dir).await
+            } else {
+                keys.merge_saved(data_dir).await.map(drop)
+            };
+            match result {
+                Err(Error::DataDir { path, source }) => Ok(Some((path, source.to_string()))),
+                result => result.map(|()| None),
+            }
         })
     }
 

@@ -1,10 +1,8 @@
 //! Subscriptions and watches.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use tidings::shared::{SharedRecord, SharedWatch};
 use tidings::topics::{Delivery, Subscription, Topic};
 use tokio::sync::Mutex;
 
@@ -12,6 +10,7 @@ use crate::errors::{Closed, to_exception};
 use crate::event::Event;
 use crate::future::Future;
 use crate::process_local::ProcessLocal;
+use crate::watch::{Watch, WatchedKeys};
 
 #[pyclass(frozen, module = "tidings._native")]
 pub(crate) struct Stream {
@@ -21,14 +20,14 @@ pub(crate) struct Stream {
 
 pub(crate) enum Source {
     Subscription(Box<Subscription>),
-    Watch(SharedWatch),
+    Watch(Watch),
 }
 
 #[derive(IntoPyObject)]
 enum Item {
     Message(String, Vec<u8>),
     Gap(String, Option<u64>),
-    Keys(BTreeMap<String, Vec<u8>>),
+    Keys(WatchedKeys),
 }
 
 impl Stream {
@@ -60,7 +59,7 @@ impl Stream {
 impl Source {
     async fn next(&mut self) -> Option<Item> {
         match self {
-            Self::Watch(watch) => Some(Item::Keys(values_by_name(&watch.next().await?.records))),
+            Self::Watch(watch) => watch.next().await.map(Item::Keys),
             Self::Subscription(subscription) => loop {
                 match subscription.next().await? {
                     Delivery::Message(message) => {
@@ -75,10 +74,6 @@ impl Source {
             },
         }
     }
-}
-
-pub(crate) fn values_by_name(records: &[SharedRecord]) -> BTreeMap<String, Vec<u8>> {
-    records.iter().map(|record| (record.name().to_owned(), record.value().to_vec())).collect()
 }
 
 #[pyfunction]

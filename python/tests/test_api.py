@@ -318,3 +318,46 @@ def test_delete_prefix_removes_one_folder_on_every_node(new_node):
     assert other.get_prefix() == {"app/a": b"1", "apple": b"1"}
     asyncio.run(other.delete_prefix_async("app/"))
     assert node.get_prefix() == {"apple": b"1"}
+
+
+def test_set_many_applies_all_keys_or_none(node):
+    assert node.set_many({"a": "1", "b": b"2"}) is True
+    assert node.set_many({}) is True
+    with pytest.raises(ValueError, match="name"):
+        node.set_many({"a": "3", "": "4"})
+    with pytest.raises(TypeError, match="the value of 'b' must be str or bytes"):
+        node.set_many({"a": "3", "b": 4})
+    with pytest.raises(TypeError, match="values must be a dict"):
+        node.set_many([("a", "3")])
+    assert node.get_prefix() == {"a": b"1", "b": b"2"}
+
+
+def test_watch_converts_only_what_has_changed(node):
+    node.set_many({"app/b": "first", "app/d": "second", "other": "1"})
+    watch = node.watch("app/")
+    keys = watch.get(5)
+    unchanged = keys.pop("app/d")
+    node.set_many({"app/a": "new", "app/b": "changed", "app/c": "new"})
+    keys = watch.get(5)
+    assert list(keys.items()) == list(node.get_prefix("app/").items())
+    assert keys["app/d"] is unchanged
+    node.delete("app/b")
+    assert list(watch.get(5)) == ["app/a", "app/c", "app/d"]
+
+
+def test_slow_watch_sees_deletions_whose_names_are_forgotten(node):
+    node.set_many({f"app/{number}": "1" for number in range(20_000)})
+    watch = node.watch("app/")
+    assert len(watch.get(5)) == 20_000
+    node.delete_prefix("app/")
+    for number in range(50):
+        node.set("app/last", str(number))
+    assert watch.get(5) == {"app/last": b"49"}
+
+
+def test_increment_checks_its_limit(node):
+    assert node.counters.increment("a", 60, limit=2**70).value == 1
+    with pytest.raises(ValueError, match="limit must be zero or more"):
+        node.counters.increment("a", 60, limit=-1)
+    with pytest.raises(TypeError, match="limit must be an int"):
+        node.counters.increment("a", 60, limit="5")

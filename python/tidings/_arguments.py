@@ -1,6 +1,7 @@
 """Checks the arguments that several methods take."""
 
 import math
+from collections.abc import Mapping
 
 _MAX_AMOUNT = 2**32 - 1
 _MAX_INT64 = 2**63 - 1
@@ -18,6 +19,12 @@ def data(name: str, value: object) -> bytes:
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}: convert it with str() or json.dumps()")
+
+
+def items(name: str, value: object) -> list[tuple[str, bytes]]:
+    if not isinstance(value, Mapping):
+        raise TypeError(f"{name} must be a dict, not {type(value).__name__}")
+    return [(text("each key", key), data(f"the value of {key!r:.60}", item)) for key, item in value.items()]
 
 
 def number(name: str, value: object) -> float:
@@ -41,6 +48,14 @@ def int64(name: str, value: object) -> int:
     if not isinstance(value, int):
         raise TypeError(f"{name} must be an int, not {type(value).__name__}")
     return value if abs(value) <= _MAX_INT64 else max(-_MAX_INT64, min(value, _MAX_INT64))
+
+
+def limit(value: object) -> int | None:
+    if value is None:
+        return None
+    if (nearest := int64("limit", value)) < 0:
+        raise ValueError(f"limit must be zero or more, not {value}")
+    return nearest
 
 
 def timeout(value: object) -> float:

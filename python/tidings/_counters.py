@@ -26,13 +26,16 @@ class Counters:
     def __init__(self, lifecycle: Lifecycle) -> None:
         self._lifecycle = lifecycle
 
-    def increment(self, key: str, ttl: float, amount: int = 1) -> Count:
+    def increment(self, key: str, ttl: float, amount: int = 1, *, limit: int | None = None) -> Count:
         """Adds `amount` to the counter `key`. A new counter expires after `ttl` seconds, which no call extends.
 
         A negative amount is a refund. The value stays between zero and 2**63 - 1, and `ttl` ends at ten years.
+
+        Pass the `limit` with which you compare the value. That costs far less among many processes, because hits then
+        travel at once only near the limit, and otherwise within three seconds. The value can still exceed `limit`.
         """
         arguments = (_arguments.text("key", key), _arguments.int64("amount", amount), _arguments.number("ttl", ttl))
-        return Count(*self._native().increment(*arguments))
+        return Count(*self._native().increment(*arguments, _arguments.limit(limit)))
 
     def get(self, key: str) -> Count:
         """Returns the counter `key`."""

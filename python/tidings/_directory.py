@@ -2,7 +2,7 @@
 
 It has these files:
 
-- `start.lock` is held while a process decides whom to join. It contains that process's reasons for waiting.
+- `start.lock` is held while a process decides whom to join, or retires a slot. It has the reasons for a wait.
 - `host` has the hostname, the prefix of the node names, and the network namespace that last used the directory.
 - `other-hosts` has the IP addresses of the hosts that a process last knew, and that had not left.
 - `key` is the generated encryption key. The empty file `key.generated` shows that no other key has replaced it.
@@ -79,6 +79,9 @@ class FileLock:
     def is_current(self) -> bool:
         return _is_current(self._descriptor, self.path)
 
+    def read(self) -> str:
+        return os.pread(self._descriptor, 4096, 0).decode(errors="replace")
+
     def write(self, text: str) -> None:
         # Truncating first would give up space that a full disk does not grant again.
         os.ftruncate(self._descriptor, os.pwrite(self._descriptor, text.encode(), 0))
@@ -116,6 +119,13 @@ class Directory:
             lock.write("")
             yield lock
 
+    @contextmanager
+    def start_lock_if_free(self) -> Iterator[bool]:
+        with closing(FileLock(self.path / "start.lock")) as lock:
+            if is_held := lock.try_lock():
+                lock.write(f"another process is taking over the keys of stopped ones in {self.path}")
+            yield is_held
+
     def reasons_of_starting_process(self) -> list[str]:
         return _read(self.path / "start.lock").splitlines()
 
@@ -130,6 +140,15 @@ class Directory:
     def data_dir(self, slot: int) -> Path:
         return self.path / f"slot-{slot}"
 
+    def has_store(self, slot: int) -> bool:
+        """Also counts a store whose deletion was interrupted."""
+        with suppress(OSError):
+            return any(name.startswith(("shared-", "retired")) for name in os.listdir(self.data_dir(slot)))
+        return False
+
+    def is_vacant(self, slot: int) -> bool:
+        return not self.is_slot_taken(slot) and not self.has_running_process(slot)
+
     def has_empty_store(self, slot: int) -> bool:
         return (self.data_dir(slot) / "empty-store").exists()
 
@@ -138,9 +157,13 @@ class Directory:
 
     def announced_addresses(self) -> dict[int, str]:
         """Returns the addresses of the nodes that newcomers may join, by slot."""
-        locked = sorted((int(file[1]), file[2] or "") for file in self._address_files() if self._is_locked(file[0]))
-        # A file may be deleted at any moment.
-        return {slot: text for slot, address in locked if (text := address or self.last_address(slot))}
+        addresses = {}
+        for file in self._address_files():
+            # A file may be deleted at any moment.
+            with suppress(FileNotFoundError), closing(FileLock(self.path / file[0], os.O_RDWR)) as lock:
+                if not lock.try_lock(fcntl.LOCK_SH) and (address := file[2] or lock.read()):
+                    addresses[int(file[1])] = address
+        return dict(sorted(addresses.items()))
 
     def has_leaving_node(self) -> bool:
         """Needs the start lock, and no announced node."""

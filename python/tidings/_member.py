@@ -17,6 +17,7 @@ from contextlib import suppress
 from . import _native
 from ._directory import Directory, FileLock, Slot, unless_disk_is_full
 from ._native import Closed, NotReady, PortInUse
+from ._saved_keys import SavedKeys
 from ._settings import PORTS_PER_SEED, Address, Settings, is_loopback, resolve_listen_host
 from ._waiting import now, wait, wait_and_repeat
 
@@ -46,7 +47,7 @@ class Member:
         # The hosts from before this process's start, if it has met none.
         self._missing_hosts: set[str] = set()
         self._seeds: list[str] = []
-        self._damage: list[str] = []
+        self._saved_keys = SavedKeys(self._directory)
         self._seed_call: _native.Future[object] | None = None
 
     def join(self) -> _native.Node:
@@ -65,7 +66,8 @@ class Member:
                     first_seeds = set(peers.values())
                     node = self._node = self._start_node(peers)
                     self._remember_other_hosts(node)
-                    self._merge_saved_keys(node, peers)
+                    assert self._slot
+                    self._saved_keys.merge_at_start(node, self._slot.number, is_first=not peers)
                 if not peers:
                     self._found_or_join_other_hosts(node, lock)
                     return self._announce(node)
@@ -100,6 +102,7 @@ class Member:
             if absent := [seed for seed, hosts in self._other_seeds(node).items() if not hosts or hosts - live_hosts]:
                 self._seed_call = node.join(absent)
                 self._seed_call.poll()
+            self._saved_keys.retire_vacant_slots(node)
 
     def leave(self) -> None:
         if self._slot is None:
@@ -135,7 +138,7 @@ class Member:
             waiting = f"another process in {self._directory.path} is still starting"
             return self._directory.reasons_of_starting_process() or [waiting]
         warnings = [text for text in wait(node.warnings()) if not any(words in text for words in _REPLACED_WARNINGS)]
-        warnings += self._contact_warnings(node) + self._damage
+        warnings += self._contact_warnings(node) + self._saved_keys.damage_warnings()
         if has_read_keys and not wait(node.has_keys()):
             warnings.append(
                 "no key has ever been written, so every read finds nothing: set a key, or if there were keys, check "
@@ -286,19 +289,6 @@ class Member:
             self._seeds = seeds
             wait(node.set_seeds(seeds))
 
-    def _merge_saved_keys(self, node: _native.Node, peers: dict[int, str]) -> None:
-        """Loads the keys of the slots without a running node, any of which may have the only copy of a write."""
-        assert self._slot
-        loaded_slot = self._slot.number if node.has_loaded_keys else None
-        # A running node passes on its keys, but only its slot shows that there are none.
-        slots = [slot for slot in self._directory.slots() if slot not in peers or self._directory.has_empty_store(slot)]
-        failures = [wait(node.merge_saved(self._directory.data_dir(slot))) for slot in slots if slot != loaded_slot]
-        self._damage = [
-            f"cannot read the saved keys in {path} ({reason}): restore that directory from a backup, or delete it to "
-            "go on without them, and then restart"
-            for path, reason in filter(None, failures)
-        ]
-
     def _found_or_join_other_hosts(self, node: _native.Node, lock: FileLock) -> None:
         # The lock stays held, or this host's processes could start a new, empty cluster among themselves.
         def pause() -> None:
@@ -309,8 +299,8 @@ class Member:
             if now() >= search_ends_at and self._may_found(node):
                 break
             pause()
-        if self._damage and not wait(node.has_keys()):
-            raise NotReady("; ".join(self._damage))
+        if (damage := self._saved_keys.damage_warnings()) and not wait(node.has_keys()):
+            raise NotReady("; ".join(damage))
         wait(node.found())
         while not _is_ready(node):
             pause()

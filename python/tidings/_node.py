@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar, final, overload
 
@@ -157,6 +157,21 @@ class Node:
     async def set_async(self, key: str, value: str | bytes, timeout: float | None = 5) -> bool:
         """Like `set`. A cancelled write may still take effect."""
         return await self._write_async(key, _arguments.data("value", value), timeout)
+
+    def set_many(self, values: Mapping[str, str | bytes], timeout: float | None = 5) -> bool:
+        """Saves all `values` in one step, or none of them, and waits like `set`.
+
+        That is no transaction, because each key can lose to a concurrent write.
+        """
+        items = _arguments.items("values", values)
+        seconds = _arguments.timeout(timeout)
+        return _report(wait(self._lifecycle.node().set_many(items), seconds, _UNCONFIRMED))
+
+    async def set_many_async(self, values: Mapping[str, str | bytes], timeout: float | None = 5) -> bool:
+        """Like `set_many`. A cancelled write may still take effect."""
+        items = _arguments.items("values", values)
+        seconds = _arguments.timeout(timeout)
+        return _report(await wait_async((await self._lifecycle.node_async()).set_many(items), seconds, _UNCONFIRMED))
 
     def delete(self, key: str, timeout: float | None = 5) -> bool:
         """Deletes `key` if it exists, and waits like `set`."""

@@ -174,7 +174,9 @@ class Stream(Generic[T]):
 def watch(
     lifecycle: Lifecycle, prefix: str, callback: Callable[[dict[str, bytes]], object] | None
 ) -> Stream[dict[str, bytes]]:
-    return Stream(lifecycle, lambda node: node.watch(prefix), dict, lambda _: [], callback, starts_with_item=True)
+    return Stream(
+        lifecycle, lambda node: node.watch(prefix), lambda keys: keys, lambda _: [], callback, starts_with_item=True
+    )
 
 
 def subscribe(

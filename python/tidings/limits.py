@@ -10,6 +10,7 @@ Importing this module registers the scheme `tidings`::
 from __future__ import annotations
 
 import math
+import re
 import time
 from contextlib import suppress
 
@@ -24,6 +25,10 @@ from ._settings import Settings
 __all__ = ["TidingsStorage"]
 
 _MAX_COST = 2**63 - 1
+# The library ends each key with its limit, as in `/100/1/minute`.
+_LIMIT_IN_KEY = re.compile(r"/([0-9]{1,18})/[0-9]+/(?:second|minute|hour|day|month|year)\Z")
+# All hits of a period must have arrived when it ends, because they then count against the next one.
+_PROMPT_SECONDS = 5
 
 
 class TidingsStorage(Storage, SlidingWindowCounterSupport):
@@ -63,7 +68,9 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport):
         return Error
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return Counters(self._lifecycle).increment(key, expiry, _whole_cost(amount)).value
+        match = _LIMIT_IN_KEY.search(key)
+        limit = int(match[1]) if match else None
+        return Counters(self._lifecycle).increment(key, expiry, _whole_cost(amount), limit=limit).value
 
     def get(self, key: str) -> int:
         return Counters(self._lifecycle).get(key).value
@@ -89,8 +96,12 @@ class TidingsStorage(Storage, SlidingWindowCounterSupport):
         amount = _whole_cost(amount)
         previous_key, current_key, seconds_left = self._periods(key, expiry)
         available = limit - math.floor(self.get(previous_key) * seconds_left / expiry)
-        # Another thread may increment the counter between the two calls.
-        return self.get(current_key) + amount <= available and self.incr(current_key, 2 * expiry, amount) <= available
+        if self.get(current_key) + amount > available:
+            return False
+        known_limit = max(0, int(available)) if seconds_left > _PROMPT_SECONDS else None
+        # Another thread may have incremented the counter since it was read.
+        count = Counters(self._lifecycle).increment(current_key, 2 * expiry, amount, limit=known_limit)
+        return count.value <= available
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         previous_key, current_key, seconds_left = self._periods(key, expiry)

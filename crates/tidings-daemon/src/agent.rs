@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
-use tidings::internal::builder::without_blocked_runtime_warning;
+use tidings::internal::builder::in_agent;
 use tidings::{Builder, Node};
 use tidings_api::bodies::ReadyBody;
 use tidings_api::error::{CliError, ExitKind};
@@ -337,7 +337,7 @@ pub fn node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
 
 /// Does the same as [`node_builder`], but leaves out `advertise`, which may need DNS.
 fn unresolved_node_builder(config: &AgentConfig) -> Result<Builder, CliError> {
-    let mut builder = without_blocked_runtime_warning(Node::builder(config.validate()?))
+    let mut builder = in_agent(Node::builder(config.validate()?))
         .cluster(&config.cluster_name)
         .seeds(&config.seeds)
         .expect_others(config.ready_without_join_after.is_none())

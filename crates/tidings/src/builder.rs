@@ -117,6 +117,7 @@ pub struct Builder {
     installation_dir: Option<PathBuf>,
     has_dedicated_thread: bool,
     warns_of_blocked_runtime: bool,
+    is_agent: bool,
     pub(crate) network: Option<Network>,
     pub(crate) transport: Option<SingleUseTransport>,
 }
@@ -157,6 +158,7 @@ impl Builder {
             installation_dir: None,
             has_dedicated_thread: false,
             warns_of_blocked_runtime: true,
+            is_agent: false,
             network: None,
             transport: None,
         }

@@ -266,6 +266,12 @@ impl<S: StateFormat> Disk<S> {
         Ok(())
     }
 
+    /// Returns whether the slots are much larger than a state of `state_len` bytes needs.
+    pub(crate) fn has_unused_space(&self, state_len: usize) -> bool {
+        let max_len = state_len + state_len / 4 + journal::MIN_JOURNAL_BYTES;
+        self.files.len(STATE_SLOT_FILES[0]).is_ok_and(|len| len > max_len)
+    }
+
     /// Merges the journal's changes, if any, into a new snapshot of the full state. Files that were damaged while the
     /// node ran are left untouched, so that the next start reports the damage.
     pub(crate) fn compact_journal(&self) -> io::Result<()>
@@ -311,9 +317,14 @@ impl<S: StateFormat> Disk<S> {
         let disk = Self::unlocked(dir, node_name);
         for _ in 0..MAX_ATTEMPTS {
             let has_been_used = disk.has_been_used();
-            let Some(NewestStateSlot { snapshot_sequence, saved_state, .. }) =
-                disk.scan_state_slots()?.newest
-            else {
+            let sequences = disk.peek_slot_sequences();
+            // The other slot matters only if this one is damaged, or is just being written.
+            let latest = usize::from(sequences[1] > sequences[0]);
+            let newest = match disk.scan_slots([latest]) {
+                Ok(StateSlotScan { newest: Some(newest), .. }) => Some(newest),
+                Ok(_) | Err(_) => disk.scan_state_slots()?.newest,
+            };
+            let Some(NewestStateSlot { snapshot_sequence, saved_state, .. }) = newest else {
                 if has_been_used {
                     continue;
                 }
@@ -321,14 +332,20 @@ impl<S: StateFormat> Disk<S> {
             };
             let journal = disk.files.read(JOURNAL_FILE)?.unwrap_or_default();
             let (state, integrity) = journal::replay(&*disk.files, &journal, snapshot_sequence, saved_state);
-            let sequence_of = |file| Some(file_formats::decode_state_slot(&disk.files.read(file).ok()??)?.0);
-            let is_newest =
-                STATE_SLOT_FILES.into_iter().filter_map(sequence_of).max() == Some(snapshot_sequence);
-            if is_newest && !matches!(integrity, JournalIntegrity::RecordsLost) {
+            if disk.peek_slot_sequences() == sequences && !matches!(integrity, JournalIntegrity::RecordsLost)
+            {
                 return Ok(Some(state));
             }
         }
         Err(io::Error::new(io::ErrorKind::InvalidData, "the saved state is damaged"))
+    }
+
+    fn peek_slot_sequences(&self) -> [Option<u64>; 2] {
+        STATE_SLOT_FILES.map(|file| {
+            file_formats::peek_slot_sequence(
+                &self.files.read_start(file, file_formats::SLOT_HEADER_BYTES).ok()??,
+            )
+        })
     }
 
     fn unlocked(dir: &Path, node_name: NodeName) -> Self {
@@ -457,10 +474,15 @@ impl<S: StateFormat> Disk<S> {
     /// Reads both state files (slots) without modifying them. Fails if one slot is unreadable and the other
     /// is not intact, because the unreadable slot may hold the state.
     fn scan_state_slots(&self) -> io::Result<StateSlotScan<S>> {
+        self.scan_slots(0..STATE_SLOT_FILES.len())
+    }
+
+    fn scan_slots(&self, indexes: impl IntoIterator<Item = usize>) -> io::Result<StateSlotScan<S>> {
         let mut slot_scan = StateSlotScan { newest: None, intact_slot_count: 0, damaged_files: Vec::new() };
         let mut read_error = None;
         let mut newest_checksum = 0;
-        for (index, file) in STATE_SLOT_FILES.into_iter().enumerate() {
+        for index in indexes {
+            let file = STATE_SLOT_FILES[index];
             let bytes = self.files.read(file).unwrap_or_else(|error| {
                 read_error = Some(add_file_name_context(file)(error));
                 None

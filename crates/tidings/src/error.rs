@@ -68,6 +68,12 @@ pub enum Error {
         /// The invalid seed, as it was given.
         seed: String,
     },
+    /// A seed names SRV records, but the crate was built without its feature `srv`.
+    #[error("the seed {seed:?} names SRV records, which need the Cargo feature `srv` of tidings")]
+    SrvDisabled {
+        /// The seed, as it was given.
+        seed: String,
+    },
     /// Both seeds and neighbours were configured, but a node can have only one of the two.
     #[error(
         "seeds and neighbours cannot both be configured: seeds let this node gossip with any node, \
@@ -338,6 +344,7 @@ impl Error {
             | Self::Registration(_)
             | Self::Limit(_) => return None,
             Self::Seed { .. } => "write each seed as HOST:PORT, for example 10.0.0.7:8434 or [::1]:8434",
+            Self::SrvDisabled { .. } => "enable that feature, or write the seed as HOST:PORT",
             Self::SeedsAndNeighbours => {
                 "configure only seeds if this node may gossip with any node, or only neighbours to restrict \
                  gossip to those addresses"

@@ -30,7 +30,7 @@ pub use crate::transport::memory_network::with_wall_clock;
 pub mod builder {
     pub use crate::builder::cluster_settings::seeds_are_hosts;
     pub use crate::builder::initial_state::in_python;
-    pub use crate::builder::runtime_settings::without_blocked_runtime_warning;
+    pub use crate::builder::runtime_settings::in_agent;
     pub use crate::builder::safety_checks::{check_safety, check_start};
     pub use crate::builder::security_settings::installation_dir;
     pub use crate::builder::start::{saved_seed_addresses, start_with_instances};
@@ -53,11 +53,13 @@ pub mod net {
 pub mod shared {
     pub use tidings_core::{KeySummary, SharedEffect, SharedHistory, SharedItem, SharedStore};
 
+    pub use crate::error::shared_keys::suggest_fix_for_agent;
     pub use crate::shared::node_methods::saved_map;
+    pub use crate::shared::other_stores::retire_saved;
     pub use crate::shared::packed_keys::{PackedKeys, import_packed, preview_import};
     pub use crate::shared::scope::SharedScope;
     pub use crate::shared::scoped_reads::{
-        has_whole_store, history, is_overgrown, peek, ready_store, scope_changed,
+        has_whole_store, history, is_overgrown, next_store, peek, ready_store, scope_changed,
     };
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;

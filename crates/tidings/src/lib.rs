@@ -58,6 +58,8 @@
 //!
 //! - `encryption`, which is enabled by default, adds `Builder::key_file` and `Builder::encryption_keys`. They
 //!   encrypt and authenticate all traffic between nodes. It needs a C compiler.
+//! - `srv`, which is enabled by default, resolves seeds that name DNS SRV records.
+//! - `utf16`, which is enabled by default, reads key files in UTF-16.
 //! - `serde` implements `Serialize` for members, events, the status, instances, messages and answers.
 
 // Rustdoc lists the groups of methods of `Node` and `Builder` in the order of these modules. The blank lines keep

@@ -4,8 +4,10 @@
 //! repeatedly for as long as the node runs, because a name may move to other machines. The seeds also
 //! determine the default listen address.
 
+#[cfg(feature = "srv")]
 mod dns_srv;
 pub(crate) mod join_attempt;
+#[cfg(feature = "srv")]
 mod system_dns_config;
 
 use std::collections::BTreeMap;
@@ -47,7 +49,10 @@ impl Seed {
         if host.chars().all(|character| character.is_ascii_digit() || character == '.') {
             return Err(invalid_seed());
         }
-        let is_srv_name = host == text && dns_srv::is_srv_name(host);
+        let is_srv_name = host == text && is_srv_name(host);
+        if is_srv_name && !cfg!(feature = "srv") {
+            return Err(Error::SrvDisabled { seed: text.to_owned() });
+        }
         let is_host_character =
             |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_');
         if host.is_empty() || port == 0 || !host.chars().all(is_host_character) {
@@ -55,6 +60,13 @@ impl Seed {
         }
         Ok(Self(if is_srv_name { host.to_owned() } else { format!("{host}:{port}") }))
     }
+}
+
+/// Returns whether `name` has the form of an SRV name, such as `_tidings._udp.example.org`.
+fn is_srv_name(name: &str) -> bool {
+    let is_underscore_label = |label: &str| label.len() > 1 && label.starts_with('_');
+    let labels: Vec<_> = name.splitn(3, '.').collect();
+    matches!(labels[..], [service, protocol, domain] if is_underscore_label(service) && is_underscore_label(protocol) && !domain.is_empty())
 }
 
 /// Parses a list of seeds. On an in-memory `network`, a seed may be the name of a node.
@@ -207,7 +219,8 @@ pub(crate) fn spawn_resolver(
 /// Resolves one seed to its addresses. The error is [`io::ErrorKind::NotFound`] if the name definitely has no
 /// address.
 async fn resolve(seed: String) -> io::Result<Vec<SocketAddr>> {
-    if dns_srv::is_srv_name(&seed) && !seed.contains(':') {
+    #[cfg(feature = "srv")]
+    if is_srv_name(&seed) && !seed.contains(':') {
         return dns_srv::resolve(&seed).await;
     }
     let lookup_result = tokio::net::lookup_host(seed).await;

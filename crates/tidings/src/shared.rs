@@ -25,6 +25,7 @@ pub(crate) mod driver_io;
 mod handover;
 pub(crate) mod link;
 pub(crate) mod node_methods;
+pub(crate) mod other_stores;
 pub(crate) mod packed_keys;
 pub(crate) mod prefix;
 mod previous_files;
@@ -37,23 +38,20 @@ pub(crate) mod warnings;
 pub(crate) mod watchers;
 pub(crate) mod writing;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidings_core::{Gossiper, SharedEffect, SharedEntry, SharedStore, SharedWriteId, Value};
+use tidings_core::{Gossiper, SharedEffect, SharedStore, SharedWriteId, Value};
 pub use tidings_core::{SharedError, SharedRecord, SharedStatus};
 
 pub use self::reader::SharedReader;
 use self::reader::SharedSnapshot;
 pub use self::scope::SharedListing;
 use self::scope::SharedScope;
-use self::scoped_reads::scope_changed;
+use self::scoped_reads::{next_store, scope_changed};
 use self::watchers::Subscription;
 use self::writing::WriteRequest;
-use crate::disk::EMPTY_STORE_FILE;
-use crate::driver::Driver;
 use crate::error::Error;
 use crate::node::Node;
 
@@ -188,26 +186,7 @@ impl SharedKeys {
     /// # Errors
     /// Fails with [`Error::DataDir`] if the saved keys are unreadable or damaged, and then merges nothing.
     pub async fn merge_saved(&self, data_dir: impl Into<PathBuf>) -> Result<usize, Error> {
-        let data_dir = data_dir.into();
-        let cluster = self.node.cluster().to_owned();
-        let own = self.snapshot()?.store;
-        let read = move || {
-            let saved = store::read_store_of_other_node(&data_dir, &cluster)?;
-            let names: BTreeSet<_> = saved.iter().map(SharedEntry::hash).collect();
-            // Even an entry that changes nothing tells the node that it has a saved store.
-            let news = saved.iter().filter(|entry| !own.covers(entry)).chain(saved.first());
-            Ok::<_, Error>((news.cloned().collect(), names.len(), data_dir.join(EMPTY_STORE_FILE).exists()))
-        };
-        let (entries, count, has_empty_store) = self.run_blocking(read).await??;
-        let merge = move |driver: &mut Driver, now| {
-            driver.core.merge_saved_shared(now, entries);
-            if has_empty_store {
-                driver.core.load_empty_shared_store(now);
-            }
-        };
-        self.node.run_in_driver(merge).await?;
-        self.wait_for(|core| (!core.is_merging_shared()).then_some(())).await?;
-        Ok(count)
+        Ok(other_stores::merge(self, data_dir.into()).await?.name_count)
     }
 
     /// Returns a reader that yields the keys under `prefix` once the node is ready, and again after each change.
@@ -386,12 +365,8 @@ impl SharedWatch {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<SharedListing> {
-        self.keys.changed(&self.prefix, self.index).await.ok()?;
-        let mut snapshots = self.keys.snapshots().ok()?;
-        let snapshot = snapshots.wait_for(|snapshot| snapshot.readiness.is_ok()).await.ok()?;
-        let listing = SharedListing::of(&snapshot.store, &self.prefix);
-        self.index = listing.index;
-        Some(listing)
+        let store = next_store(self).await?;
+        Some(SharedListing::of(&store, &self.prefix))
     }
 }
 

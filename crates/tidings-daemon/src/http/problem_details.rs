@@ -370,6 +370,8 @@ impl From<Error> for Problem {
 fn agent_specific_fix(error: &Error) -> Option<&'static str> {
     if let Error::UnknownKey { .. } = error {
         Some("run `tidings keyring list` to see the installed encryption keys")
+    } else if let Error::Shared(error) = error {
+        tidings::internal::shared::suggest_fix_for_agent(error)
     } else if let Error::NoKeys = error {
         Some("enable encryption by starting the agent with --key-file FILE")
     } else if let Error::Topic(_) = error {

@@ -55,7 +55,14 @@ impl Builder {
 
 /// Turns off the warning about a blocked runtime, for the agent, whose users cannot act on it.
 #[must_use]
-pub fn without_blocked_runtime_warning(mut builder: Builder) -> Builder {
+fn without_blocked_runtime_warning(mut builder: Builder) -> Builder {
     builder.warns_of_blocked_runtime = false;
     builder
+}
+
+/// Makes the node's warnings suit an operator of the agent, who has commands instead of methods.
+#[must_use]
+pub fn in_agent(mut builder: Builder) -> Builder {
+    builder.is_agent = true;
+    without_blocked_runtime_warning(builder)
 }

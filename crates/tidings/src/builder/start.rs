@@ -166,6 +166,7 @@ impl Builder {
             stop_cause,
         })
         .with_encryption(encryption, self.encryption == Encryption::Accept, description);
+        driver.stats.shared_warnings.is_for_agent = self.is_agent;
         let data_dir = self.data_dir.as_deref();
         // Pulls do not pass through relays, and the neighbours may have no other path between them.
         let takes_part = self.has_shared_keys || !self.neighbours.is_empty();

@@ -11,6 +11,7 @@ use tidings_core::{Generation, Key, Moment, NodeName, SavedChanges, SavedState, 
 const CHECKSUMMED_FILE_MAGIC: &[u8; 8] = b"tidings\x01";
 const STATE_SLOT_MAGIC: &[u8; 8] = b"tidings\x02";
 const JOURNAL_RECORD_MAGIC: &[u8; 8] = b"tidings\x03";
+pub(crate) const SLOT_HEADER_BYTES: usize = 20;
 /// The size of a journal record's header and checksum, in bytes.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 28;
 
@@ -37,13 +38,18 @@ pub(crate) fn encode_state_slot(
 /// Decodes a slot (a file that holds the full state) into its sequence number and body. Returns `None` if the
 /// slot is damaged.
 pub(crate) fn decode_state_slot(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    const HEADER_BYTES: usize = 20;
     let (sequence, rest) = bytes.strip_prefix(STATE_SLOT_MAGIC)?.split_first_chunk::<8>()?;
     let (len, rest) = rest.split_first_chunk::<4>()?;
     let (body, rest) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)?;
     let (checksum, _) = rest.split_first_chunk::<4>()?;
-    let is_intact = crc32fast::hash(bytes.get(..HEADER_BYTES + body.len())?) == u32::from_be_bytes(*checksum);
+    let is_intact =
+        crc32fast::hash(bytes.get(..SLOT_HEADER_BYTES + body.len())?) == u32::from_be_bytes(*checksum);
     is_intact.then_some((u64::from_be_bytes(*sequence), body))
+}
+
+/// Returns the sequence number at the start of a slot, which may be damaged or incomplete.
+pub(crate) fn peek_slot_sequence(bytes: &[u8]) -> Option<u64> {
+    bytes.strip_prefix(STATE_SLOT_MAGIC)?.first_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// Encodes a journal record: magic number, the `sequence` number of the state snapshot that the record

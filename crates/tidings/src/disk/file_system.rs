@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::{fsync, permissions};
@@ -17,6 +17,11 @@ const MAX_UNSYNCED_BYTES: usize = 8 << 20;
 pub(crate) trait FileSystem: fmt::Debug + Send + Sync {
     /// Returns the contents of a file, or `None` if the file does not exist.
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>>;
+
+    /// Like [`read`](Self::read), but may stop after `len` bytes.
+    fn read_start(&self, file: &str, _len: usize) -> io::Result<Option<Vec<u8>>> {
+        self.read(file)
+    }
 
     /// Returns the size of a file in bytes, or zero if the file does not exist.
     fn len(&self, file: &str) -> io::Result<usize>;
@@ -66,6 +71,13 @@ impl OsDirectory {
 impl FileSystem for OsDirectory {
     fn read(&self, file: &str) -> io::Result<Option<Vec<u8>>> {
         none_if_missing(fs::read(self.0.join(file)))
+    }
+
+    fn read_start(&self, file: &str, len: usize) -> io::Result<Option<Vec<u8>>> {
+        let Some(file) = none_if_missing(File::open(self.0.join(file)))? else { return Ok(None) };
+        let mut bytes = Vec::new();
+        file.take(len as u64).read_to_end(&mut bytes)?;
+        Ok(Some(bytes))
     }
 
     fn len(&self, file: &str) -> io::Result<usize> {

@@ -25,7 +25,7 @@ impl MalformedText {
 /// # Errors
 /// Fails if the bytes are malformed, or if the text has a null character.
 pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, MalformedText> {
-    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let (text, is_malformed) = decode_lossy(bytes);
     match text.find(|c| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER) {
         None => Ok(text),
         Some(offset) => {
@@ -35,7 +35,20 @@ pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, MalformedText> {
     }
 }
 
-#[cfg(test)]
+#[cfg(feature = "utf16")]
+fn decode_lossy(bytes: &[u8]) -> (Cow<'_, str>, bool) {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (text, is_malformed)
+}
+
+#[cfg(not(feature = "utf16"))]
+fn decode_lossy(bytes: &[u8]) -> (Cow<'_, str>, bool) {
+    let text = String::from_utf8_lossy(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes));
+    let is_malformed = matches!(text, Cow::Owned(_));
+    (text, is_malformed)
+}
+
+#[cfg(all(test, feature = "utf16"))]
 mod tests {
     use super::*;
 

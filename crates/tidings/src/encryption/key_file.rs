@@ -149,6 +149,9 @@ mod file {
         if text.len() as u64 > MAX_KEY_FILE_BYTES {
             return Err(key_error(format!("the file is larger than {MAX_KEY_FILE_BYTES} bytes")));
         }
+        if !cfg!(feature = "utf16") && text.contains(&0) {
+            return Err(key_error("a file in UTF-16 needs the Cargo feature `utf16` of tidings".to_owned()));
+        }
         // A comment may have any encoding.
         let text = decode_text(&text).unwrap_or_else(MalformedText::into_lossy_text);
         let keys = Keyring::parse(&text).map_err(|error| key_error(error.to_string()))?;

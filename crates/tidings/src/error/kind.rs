@@ -29,6 +29,7 @@ impl Error {
             Self::Name(_)
             | Self::Config(_)
             | Self::Seed { .. }
+            | Self::SrvDisabled { .. }
             | Self::SeedsAndNeighbours
             | Self::Advertise { .. }
             | Self::OtherFamily { .. }

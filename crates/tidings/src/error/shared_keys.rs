@@ -14,6 +14,35 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::Overgrown => "delete keys at a node that has them",
         SharedError::Founding => "try again later, or check the node's seeds",
         SharedError::NotJoined => {
+            "try again later, or check the node's seeds; if it is the first node, or all others are gone for good, \
+             call `Node::found`"
+        }
+        SharedError::SilentSeeds { .. } => {
+            "start a node there, or take it out of the seeds with `Node::set_seeds`; if its keys are lost, restore \
+             them with `SharedKeys::import`"
+        }
+        SharedError::NotReady { awaited } if awaited.is_empty() => {
+            "try again later, or start a node that has them; if the only copy is damaged or partial, call \
+             `SharedKeys::import`, or accept a damaged disk's loss as its node's status says"
+        }
+        SharedError::NotReady { .. } => {
+            "try again later, and start those nodes if they are down; if they are gone for good, call `Node::remove` \
+             for each; if they are running, their status has the reason"
+        }
+        SharedError::Disk => {
+            "check the disk and its free space, or write at another node; `Node::status` says how much space to free"
+        }
+        SharedError::Leaving => "write at another node",
+        _ => return None,
+    })
+}
+
+/// Returns the fix for `error` in terms of the agent's commands.
+#[must_use]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the library's advice suits all other errors")]
+pub fn suggest_fix_for_agent(error: &SharedError) -> Option<&'static str> {
+    Some(match error {
+        SharedError::NotJoined => {
             "try again later, or check the node's seeds; if all other nodes are gone for good, take them out of its \
              seeds and run `tidings reload`, and `tidings remove` each that is missing"
         }
@@ -32,7 +61,6 @@ pub(crate) fn suggest_fix(error: &SharedError) -> Option<&'static str> {
         SharedError::Disk => {
             "check the disk and its free space, or write at another node; `tidings status` says how much space to free"
         }
-        SharedError::Leaving => "write at another node",
-        _ => return None,
+        _ => return suggest_fix(error),
     })
 }

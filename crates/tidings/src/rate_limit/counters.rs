@@ -19,10 +19,12 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::runtime::NodeRuntime;
 use crate::runtime::clock::Clock;
+use deferred::{MIN_WINDOW, Unsent};
 use outbox::{MAX_SAVED_PAGES, Outbox, Queue};
 use page::{Page, PartId};
 use parts::Parts;
 
+mod deferred;
 mod handover;
 mod outbox;
 mod page;
@@ -117,6 +119,8 @@ impl ExpiringCounters {
                 whole: OnceCell::new(),
                 runtime: node.runtime().clone(),
             };
+            let live_peers = others.iter().filter(|state| state.member.standing == MemberState::Live);
+            shared.lock().on_members_changed(live_peers.count() + 1);
             for state in others {
                 shared.merge_pages_of(state);
             }
@@ -135,22 +139,45 @@ impl ExpiringCounters {
     /// # Errors
     /// Fails if `ttl` is shorter than a millisecond, or if the node has stopped.
     pub fn increment(&self, key: &str, amount: impl Into<i64>, ttl: Duration) -> Result<Count, Error> {
+        self.add(key, amount.into(), ttl, None)
+    }
+
+    /// Like [`increment`](Self::increment), for a counter that the caller compares with `limit`.
+    ///
+    /// This costs far less in a large cluster, because hits travel at once only while the counter is near `limit`. Other
+    /// nodes learn of the rest within three seconds, and a crash can lose those. The counter can still exceed `limit`.
+    ///
+    /// # Errors
+    /// Fails like [`increment`](Self::increment).
+    pub fn increment_with_limit(
+        &self,
+        key: &str,
+        amount: impl Into<i64>,
+        ttl: Duration,
+        limit: u64,
+    ) -> Result<Count, Error> {
+        self.add(key, amount.into(), ttl, Some(limit))
+    }
+
+    fn add(&self, key: &str, amount: i64, ttl: Duration, limit: Option<u64>) -> Result<Count, Error> {
         if ttl < Lifetime::MIN_TTL {
             return Err(WriteError::Lifetime { ttl }.into());
         }
         self.check_running()?;
         let hash = hash_key(key);
-        let amount = amount.into();
-        let count = self.0.update(|state| {
+        Ok(self.0.update(|state| {
             let now = state.clock.now();
             let Some(change) = state.parts.add(hash, amount, ttl.min(Lifetime::MAX_TTL), now) else {
                 return state.parts.total(hash, now.moment);
             };
-            state.outbox.record(change);
+            if let Some(limit) = limit.filter(|_| amount > 0 && ttl >= MIN_WINDOW) {
+                let hit = Unsent { amount: amount.unsigned_abs(), limit, since: now.moment };
+                state.outbox.record_limited(change, hit);
+            } else {
+                state.outbox.record(change);
+            }
             change.total
-        });
-        self.0.has_recent_changes.notify_one();
-        Ok(count)
+        }))
     }
 
     /// Returns the state of the counter `key`.
@@ -173,11 +200,9 @@ impl ExpiringCounters {
         self.check_running()?;
         let hash = hash_key(key);
         self.0.update(|state| {
-            if let Some(id) = state.parts.clear(hash, state.clock.now()) {
-                state.outbox.record_clear(id);
-            }
+            let id = state.parts.clear(hash, state.clock.now());
+            state.outbox.record_clear(id);
         });
-        self.0.has_recent_changes.notify_one();
         Ok(())
     }
 
@@ -197,14 +222,19 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state, and wakes the tasks that save parts if they have work.
+    /// Changes the state, and wakes the tasks that have new work.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
+        let previous_delay = state.outbox.save_delay();
+        let had_deferred = state.outbox.deferred.len() > 0;
         let result = change(&mut state);
         if state.outbox.is_overgrown() {
             state.prune_outbox();
         }
-        if state.outbox.len(Queue::Changed) > 0 {
+        if state.outbox.has_unannounced() || !had_deferred && state.outbox.deferred.len() > 0 {
+            self.has_recent_changes.notify_one();
+        }
+        if state.outbox.save_delay() != previous_delay {
             self.has_unsaved_changes.notify_one();
         }
         if state.outbox.len(Queue::Orphaned) > 0 {
@@ -275,8 +305,43 @@ impl State {
 
     fn merge(&mut self, page: &Page, ttl: Duration, publisher: Option<NodeId>) {
         let now = self.clock.now().moment;
-        for duty in page.rows.iter().filter_map(|row| self.parts.merge(row, ttl, publisher, now)) {
-            self.outbox.assign(duty);
+        for row in &page.rows {
+            if let Some(duty) = self.parts.merge(row, ttl, publisher, now) {
+                self.outbox.assign(duty);
+            }
+            let urgent =
+                self.outbox.deferred.take_urgent(row.id.hash, || self.parts.total(row.id.hash, now).value);
+            self.announce(urgent, now);
+        }
+    }
+
+    /// Sends all deferred hits, because each node's share of the room has changed, and a newcomer needs them.
+    fn on_members_changed(&mut self, live_nodes: usize) {
+        self.outbox.deferred.live_nodes = live_nodes as u64;
+        let ids = self.outbox.deferred.take_due(Moment::NEVER);
+        let now = self.clock.now().moment;
+        self.announce(ids, now);
+    }
+
+    /// Queues the deferred hits that have waited long enough, and returns the time until the next ones have.
+    fn announce_overdue_hits(&mut self) -> Option<Duration> {
+        let now = self.clock.now().moment;
+        let ids = self.outbox.deferred.take_due(now);
+        self.announce(ids, now);
+        self.outbox.deferred.next_due_at().map(|due_at| due_at.since(now))
+    }
+
+    fn announce(&mut self, ids: Vec<PartId>, now: Moment) {
+        for id in ids {
+            if let Some(sum) = self.parts.sum(id, now) {
+                self.outbox.announce(id, sum);
+            }
+        }
+    }
+
+    fn on_page_saved(&mut self, page: &Page) {
+        for row in page.rows.iter().filter(|row| self.parts.is_current(row)) {
+            self.outbox.deferred.remove(row.id);
         }
     }
 

@@ -18,13 +18,6 @@ use super::system_dns_config::{SystemDnsConfig, hosts_file_addresses};
 /// The maximum number of targets that are used from one SRV name. One live target is enough to join.
 const MAX_SRV_TARGETS: usize = 64;
 
-/// Returns whether `name` has the form of an SRV name, such as `_tidings._udp.example.org`.
-pub(super) fn is_srv_name(name: &str) -> bool {
-    let is_underscore_label = |label: &str| label.len() > 1 && label.starts_with('_');
-    let labels: Vec<_> = name.splitn(3, '.').collect();
-    matches!(labels[..], [service, protocol, domain] if is_underscore_label(service) && is_underscore_label(protocol) && !domain.is_empty())
-}
-
 /// Returns the addresses of the targets in the SRV records of `name`.
 pub(super) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     // Windows has no `resolv.conf` that would name the DNS servers.

@@ -121,7 +121,7 @@ impl SharedKeysIo {
         }
     }
 
-    /// Returns a blocking function that saves the store again if its files have been deleted.
+    /// Returns a blocking function that saves the store again if its files have been deleted, or are too large.
     pub(crate) fn file_restorer(&self, core: &Gossiper) -> impl FnOnce() -> io::Result<()> + use<> {
         let files = self.files.clone().zip(core.savable_shared_store());
         let save_count = self.save_count;
@@ -129,7 +129,10 @@ impl SharedKeysIo {
         move || {
             let Some((files, store)) = files else { return Ok(()) };
             let idle_files = files.try_lock().ok().filter(|files| files.save_count == save_count);
-            idle_files.map_or(Ok(()), |files| files.restore_vanished_files(&store))
+            let Some(mut files) = idle_files else { return Ok(()) };
+            files.restore_vanished_files(&store)?;
+            files.shrink(store);
+            Ok(())
         }
     }
 

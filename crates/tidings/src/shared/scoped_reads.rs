@@ -2,8 +2,8 @@
 
 use tidings_core::{SharedHistory, SharedStore};
 
-use super::SharedKeys;
 use super::scope::SharedScope;
+use super::{SharedKeys, SharedWatch};
 use crate::error::Error;
 
 /// Returns the store, or fails like [`list`](SharedKeys::list).
@@ -19,6 +19,15 @@ pub fn peek(keys: &SharedKeys) -> Result<SharedStore, Error> {
 /// Like [`changed`](SharedKeys::changed).
 pub async fn scope_changed(keys: &SharedKeys, scope: SharedScope, index: u64) -> Result<(), Error> {
     keys.wait_in(&scope, |store| scope.index(store) != index).await
+}
+
+/// Like [`SharedWatch::next`], but returns the whole store, and so copies nothing.
+pub async fn next_store(watch: &mut SharedWatch) -> Option<SharedStore> {
+    watch.keys.changed(&watch.prefix, watch.index).await.ok()?;
+    let mut snapshots = watch.keys.snapshots().ok()?;
+    let store = snapshots.wait_for(|snapshot| snapshot.readiness.is_ok()).await.ok()?.store;
+    watch.index = store.prefix_index(&watch.prefix);
+    Some(store)
 }
 
 /// Returns the latest changes that the node has seen.

@@ -20,6 +20,9 @@ use crate::error::Error;
 /// The file that keeps the remains of a damaged store from passing for the whole, until a complete one is saved.
 const DAMAGE_MARKER: &str = "damaged";
 
+/// The name of a store's directory while it is deleted. A part of a store would look like a damaged one.
+const RETIRED_DIR: &str = "retired";
+
 /// What a node found of the shared keys in its data directory. Of several findings, the last in this list counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SavedMap {
@@ -47,6 +50,8 @@ pub(crate) struct StoreFiles {
     is_incomplete: bool,
     /// The checksum of the previous release's files, as they were loaded.
     previous_checksum: Option<[u8; 4]>,
+    /// The `save_count` at which the files could not be shrunk. Only a further save allows another attempt.
+    unshrinkable_at: Option<u64>,
     /// The number of saves that have begun.
     pub(crate) save_count: u64,
     /// What the operator should know about the files that were found at startup.
@@ -56,6 +61,8 @@ pub(crate) struct StoreFiles {
 impl StoreFiles {
     /// Loads the store of `cluster`, which is `None` if it is lost. No fault of it keeps the node from starting.
     pub(crate) fn load(data_dir: &Path, cluster: &str) -> (Self, Option<SharedStore>) {
+        // A crash may have interrupted `delete_store`.
+        let _ = fs::remove_dir_all(data_dir.join(RETIRED_DIR));
         let dir = map_dir(data_dir, cluster);
         let warnings = other_maps(data_dir, &dir).map(|other| {
             format!(
@@ -74,6 +81,7 @@ impl StoreFiles {
             remains: None,
             is_incomplete: false,
             previous_checksum: None,
+            unshrinkable_at: None,
             save_count: 0,
             warnings,
         };
@@ -126,6 +134,19 @@ impl StoreFiles {
             dir.parent().map_or(Ok(()), fsync::sync_dir)?;
         }
         self.save_all(disk, store.clone())
+    }
+
+    /// Saves `store` again if it has become much smaller than its files. It must have all that they have.
+    pub(crate) fn shrink(&mut self, store: SharedStore) {
+        let len = store.encoded_len();
+        let is_whole = !store.is_empty() && self.remains.is_none();
+        if let Some(disk) = self.disk.as_ref().filter(|disk| is_whole && disk.has_unused_space(len))
+            && self.unshrinkable_at != Some(self.save_count)
+        {
+            // The next save reports a failing disk.
+            let has_failed = self.save_all(disk, store).is_err() || disk.has_unused_space(len);
+            self.unshrinkable_at = has_failed.then_some(self.save_count);
+        }
     }
 
     fn save_all(&self, disk: &Disk<SharedStore>, mut store: SharedStore) -> io::Result<()> {
@@ -216,6 +237,18 @@ pub fn read_saved_records(dir: &Path) -> io::Result<Vec<SharedRecord>> {
 pub(super) fn read_store_of_other_node(data_dir: &Path, cluster: &str) -> Result<Vec<SharedEntry>, Error> {
     let dir = map_dir(data_dir, cluster);
     inspect(&dir).map_err(|source| Error::DataDir { path: dir, source })
+}
+
+/// Deletes the store of `cluster` in the data directory of a node that is not running.
+pub(super) fn delete_store(data_dir: &Path, cluster: &str) -> io::Result<()> {
+    let (dir, retired) = (map_dir(data_dir, cluster), data_dir.join(RETIRED_DIR));
+    let _ = fs::remove_dir_all(&retired);
+    if dir.exists() {
+        fs::rename(dir, &retired)?;
+        fsync::sync_dir(data_dir)?;
+        fs::remove_dir_all(retired)?;
+    }
+    Ok(())
 }
 
 fn inspect<T: SharedEntries>(dir: &Path) -> io::Result<T> {

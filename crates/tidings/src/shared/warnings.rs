@@ -3,7 +3,7 @@
 use tidings_core::{Gossiper, Heartbeat, SharedError, SharedStatus, SharedStore};
 
 use crate::DEFAULT_CLUSTER;
-use crate::error::shared_keys::suggest_fix;
+use crate::error::shared_keys::{suggest_fix, suggest_fix_for_agent};
 
 /// The gossip rounds that a new node gets before its state causes a warning.
 const GRACE_ROUNDS: u64 = 10;
@@ -21,6 +21,7 @@ pub fn default_cluster_warning(cluster: &str) -> Option<&'static str> {
 /// Tracks how long the shared keys have been incomplete, so that ordinary restarts cause no warning.
 #[derive(Debug, Default)]
 pub(crate) struct SharedWarnings {
+    pub(crate) is_for_agent: bool,
     sampled_in_round: Option<Heartbeat>,
     incomplete_rounds: u64,
 }
@@ -28,7 +29,10 @@ pub(crate) struct SharedWarnings {
 impl SharedWarnings {
     pub(crate) fn sample(&mut self, core: &Gossiper) {
         if self.sampled_in_round.replace(core.heartbeat()) != Some(core.heartbeat()) {
-            let is_incomplete = core.shared_status().as_ref().and_then(incompleteness_warning).is_some();
+            let is_incomplete = core
+                .shared_status()
+                .and_then(|status| incompleteness_warning(&status, self.is_for_agent))
+                .is_some();
             self.incomplete_rounds = if is_incomplete { self.incomplete_rounds + 1 } else { 0 };
         }
     }
@@ -36,7 +40,8 @@ impl SharedWarnings {
     pub(crate) fn current(&self, core: &Gossiper) -> Vec<String> {
         let Some(status) = core.shared_status() else { return Vec::new() };
         let warnings = [
-            incompleteness_warning(&status).filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
+            incompleteness_warning(&status, self.is_for_agent)
+                .filter(|_| self.incomplete_rounds > GRACE_ROUNDS),
             size_warning(&status),
             names_warning(&status),
             status.is_disk_failing.then(|| disk_warning(core)),
@@ -53,7 +58,8 @@ fn disk_warning(core: &Gossiper) -> String {
     )
 }
 
-fn incompleteness_warning(status: &SharedStatus) -> Option<String> {
+fn incompleteness_warning(status: &SharedStatus, is_for_agent: bool) -> Option<String> {
+    let suggest_fix = if is_for_agent { suggest_fix_for_agent } else { suggest_fix };
     match &status.not_ready {
         // The status has its own warning about joining.
         Some(SharedError::NotJoined) => None,

@@ -125,7 +125,9 @@ impl Process {
     pub(crate) fn count(&self, names: &[String]) -> bool {
         let Some(counters) = self.counters.get() else { return false };
         for name in names {
-            counters.increment(name, 1, Duration::from_secs(86_400)).unwrap();
+            // A hit is deferred under the high limit, and sent at once under the low one.
+            let limit = if name.bytes().fold(0, |parity, byte| parity ^ byte) % 2 == 0 { 1 } else { 100 };
+            counters.increment_with_limit(name, 1, Duration::from_secs(86_400), limit).unwrap();
         }
         true
     }

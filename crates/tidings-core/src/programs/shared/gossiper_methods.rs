@@ -228,6 +228,22 @@ impl Gossiper {
         })
     }
 
+    /// Returns a mark of all that the store has now, or `None` if this node does not save it.
+    #[must_use]
+    pub fn shared_save_mark(&self) -> Option<u64> {
+        let participant = self.shared_state()?;
+        (participant.saves.has_disk && participant.readiness.is_holder()).then(|| participant.saves.mark())
+    }
+
+    /// Returns whether the disk has all that `mark` stands for, or `None` while a working disk has yet to save it.
+    #[must_use]
+    pub fn shared_save_outcome(&self, mark: u64) -> Option<bool> {
+        match self.shared_state().filter(|participant| !participant.saves.is_failing()) {
+            Some(participant) => participant.saves.has_saved(mark).then_some(true),
+            None => Some(false),
+        }
+    }
+
     /// Reports whether the save from [`poll_shared_save`](Self::poll_shared_save) has succeeded.
     pub fn handle_shared_saved(&mut self, now: Time, is_saved: bool) {
         self.run_program::<SharedState, _>(now, |kernel| {

@@ -80,6 +80,13 @@ impl NameTree {
         self.0.summary_within(Some(prefix.as_bytes()), Some(&end_of(prefix)))
     }
 
+    /// Returns the records whose last change has a higher number than `change`, and whose names begin with `prefix`.
+    pub(super) fn changed_after(&self, prefix: &str, change: u64) -> Vec<&SharedRecord> {
+        let mut records = Vec::new();
+        self.0.collect_changes(prefix.as_bytes(), &end_of(prefix), change, &mut records);
+        records
+    }
+
     pub(super) fn iter_from(&self, start: &[u8]) -> Iter<'_> {
         let mut iter = Iter { ancestors: Vec::new(), leaf: [].iter() };
         iter.descend(&self.0, start);
@@ -135,6 +142,29 @@ impl Node {
                     child.summary = child.node.summary_within(None, None);
                 }
                 children.is_empty()
+            }
+        }
+    }
+
+    fn collect_changes<'a>(
+        &'a self,
+        start: &[u8],
+        end: &[u8],
+        after: u64,
+        changed: &mut Vec<&'a SharedRecord>,
+    ) {
+        match self {
+            Self::Leaf(records) => {
+                let records = records[position(records, start)..position(records, end)].iter();
+                changed.extend(
+                    records.filter(|(_, summary)| summary.last_change > after).map(|(record, _)| record),
+                );
+            }
+            Self::Branch(children) => {
+                let children = &children[child_index(children, start)..=child_index(children, end)];
+                for child in children.iter().filter(|child| child.summary.last_change > after) {
+                    child.node.collect_changes(start, end, after, changed);
+                }
             }
         }
     }
@@ -239,6 +269,8 @@ mod tests {
             tree.iter_from(prefix.as_bytes()).map(SharedRecord::name).eq(from_prefix().map(|(name, _)| name))
         );
         let within = from_prefix().take_while(|(name, _)| name.starts_with(prefix));
+        let changed = within.clone().filter(|(_, (_, change))| *change > 9_000).map(|(name, _)| name);
+        assert!(tree.changed_after(prefix, 9_000).into_iter().map(SharedRecord::name).eq(changed));
         let summaries =
             within.map(|(_, &(exists, last_change))| Summary { key_count: exists.into(), last_change });
         assert_eq!(tree.summary(prefix), sum(summaries), "{prefix}");

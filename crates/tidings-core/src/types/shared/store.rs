@@ -213,6 +213,15 @@ impl SharedStore {
         self.index_of(self.by_name.summary(prefix).last_change.max(self.compact_change))
     }
 
+    /// Returns the records under `prefix`, including tombstones, that have changed since its
+    /// [index](Self::prefix_index) was `index`. Returns `None` if the store cannot tell. The cost follows their number.
+    #[must_use]
+    pub fn changes_since(&self, prefix: &str, index: u64) -> Option<Vec<&SharedRecord>> {
+        let change = index.saturating_sub(self.index_base);
+        (self.has_issued(index) && self.compact_change <= change)
+            .then(|| self.by_name.changed_after(prefix, change))
+    }
+
     /// Returns the [index](Self::prefix_index) of the single key `name`.
     #[must_use]
     pub fn key_index(&self, name: &str) -> u64 {

@@ -55,7 +55,11 @@ pub(crate) async fn increment_counter(
         let fix = "say how long a new counter lasts, as in ?ttl=60s";
         return Err(Problem::new(ProblemKind::BadRequest, "the query parameter `ttl` is missing", fix));
     };
-    let count = state.counters().await?.increment(&key, amount.unwrap_or(1), ttl)?;
+    let counters = state.counters().await?;
+    let count = match limit {
+        Some(limit) => counters.increment_with_limit(&key, amount.unwrap_or(1), ttl, limit)?,
+        None => counters.increment(&key, amount.unwrap_or(1), ttl)?,
+    };
     if let Some(limit) = limit.filter(|limit| count.value > *limit) {
         return Err(Problem::over_limit(count, limit));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidings::internal::shared::{
     SharedItem, SharedScope, SharedStore, delete_starting_with, is_overgrown, peek, ready_store,
-    scope_changed,
+    scope_changed, suggest_fix_for_agent,
 };
 use tidings::internal::{is_only_participant, unheard_seeds};
 use tidings::shared::{SharedError, SharedKeys, SharedWrite};
@@ -83,8 +83,8 @@ impl AppState {
             Err(error @ Error::Shared(SharedError::NotJoined)) => {
                 let seeds = unheard_seeds(&self.node).await?.join(", ");
                 let cause = if seeds.is_empty() { seeds } else { format!(" (no answer from {seeds})") };
-                let fix = error.suggested_fix().unwrap_or_default();
-                Err(Problem::new(ProblemKind::SharedKeysUnknown, format!("{error}{cause}"), &fix))
+                let fix = suggest_fix_for_agent(&SharedError::NotJoined).unwrap_or_default();
+                Err(Problem::new(ProblemKind::SharedKeysUnknown, format!("{error}{cause}"), fix))
             }
             Err(error) => Err(error.into()),
         }

@@ -1,7 +1,9 @@
 //! Decides which parts go into this node's next recent page, and into which saved page.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use super::deferred::{DeferredHits, Unsent};
 use super::page::{MAX_ROWS, PartId};
 use super::parts::{Change, Duty};
 
@@ -12,6 +14,8 @@ pub(super) const MAX_SAVED_PAGES: usize = 4 * MIN_SAVED_PAGES;
 pub(super) const MAX_PARTS_FOR_TAKEOVER: usize = 180_000;
 /// A change below this fraction of the counter's value may wait until it is saved.
 const PRECISION: u64 = 64;
+/// How long a change waits for others with which to share a saved page. Deferred hits wait twice as long.
+pub(super) const SAVE_DELAY: Duration = Duration::from_secs(1);
 /// A longer queue holds many parts that no longer exist.
 const MAX_QUEUE_LEN: usize = MAX_SAVED_PAGES * MAX_ROWS;
 
@@ -27,7 +31,10 @@ pub(super) enum Queue {
 pub(super) struct Outbox {
     /// The parts that wait for a recent page, each after its size.
     unannounced: BTreeSet<(u64, PartId)>,
+    pub deferred: DeferredHits,
     changed: RoundRobin,
+    /// Whether all parts in `changed` have only deferred hits.
+    are_changes_deferred: bool,
     orphaned: RoundRobin,
     /// The parts that this node publishes in each saved page.
     pages: Vec<Vec<PartId>>,
@@ -55,7 +62,9 @@ impl Outbox {
     pub(super) fn new(first_hash: u64) -> Self {
         Self {
             unannounced: BTreeSet::new(),
+            deferred: DeferredHits::default(),
             changed: RoundRobin::default(),
+            are_changes_deferred: false,
             orphaned: RoundRobin {
                 next: PartId { hash: first_hash, ..PartId::default() },
                 ..RoundRobin::default()
@@ -66,22 +75,58 @@ impl Outbox {
     }
 
     pub(super) fn record(&mut self, Change { id, before, after, total }: Change) {
-        self.changed.ids.insert(id);
+        self.save_soon(id);
         let step_bits = (total.value / PRECISION).max(1).ilog2();
-        let was_waiting = self.unannounced.remove(&(before.unsigned_abs(), id));
+        let was_waiting = self.unannounced.remove(&(before.unsigned_abs(), id)) | self.deferred.remove(id);
         if was_waiting || before >> step_bits != after >> step_bits {
-            self.unannounced.insert((after.unsigned_abs(), id));
+            self.announce(id, after);
         }
     }
 
+    /// Records a `hit` on a counter with a limit, which only goes into a recent page if that may matter.
+    pub(super) fn record_limited(&mut self, change: Change, hit: Unsent) {
+        let Change { id, before, total, .. } = change;
+        if self.unannounced.contains(&(before.unsigned_abs(), id)) || !self.deferred.add(id, hit, total.value)
+        {
+            self.record(change);
+        } else {
+            self.are_changes_deferred |= self.changed.ids.is_empty();
+            self.changed.ids.insert(id);
+        }
+    }
+
+    /// Queues a part with this `sum` for a recent page.
+    pub(super) fn announce(&mut self, id: PartId, sum: i64) {
+        self.unannounced.insert((sum.unsigned_abs(), id));
+    }
+
+    pub(super) fn has_unannounced(&self) -> bool {
+        !self.unannounced.is_empty()
+    }
+
     pub(super) fn record_clear(&mut self, id: PartId) {
-        self.changed.ids.insert(id);
+        self.save_soon(id);
         self.unannounced.insert((u64::MAX, id));
+    }
+
+    fn save_soon(&mut self, id: PartId) {
+        self.changed.ids.insert(id);
+        self.are_changes_deferred = false;
+    }
+
+    /// Returns how long the changed parts may wait for a saved page, or `None` if there are none.
+    pub(super) fn save_delay(&self) -> Option<Duration> {
+        match self.changed.ids.len() {
+            0 => None,
+            MAX_ROWS.. => Some(Duration::ZERO),
+            _ if self.are_changes_deferred => Some(2 * SAVE_DELAY),
+            _ => Some(SAVE_DELAY),
+        }
     }
 
     pub(super) fn assign(&mut self, duty: Duty) {
         match duty {
-            Duty::Save(id) => drop(self.changed.ids.insert(id)),
+            Duty::Save(id) => self.save_soon(id),
             Duty::TakeOver(id) => drop(self.orphaned.ids.insert(id)),
             Duty::Release(id) => {
                 self.changed.ids.remove(&id);
@@ -111,7 +156,7 @@ impl Outbox {
 
     /// Returns whether a queue holds so many dropped parts that [`retain`](Self::retain) is due.
     pub(super) fn is_overgrown(&self) -> bool {
-        self.changed.ids.len().max(self.unannounced.len()) > MAX_QUEUE_LEN
+        self.changed.ids.len().max(self.unannounced.len()).max(self.deferred.len()) > MAX_QUEUE_LEN
     }
 
     /// Returns the parts for the next recent page. The largest go first, because they are nearest to a limit.
@@ -150,6 +195,7 @@ impl Outbox {
     /// Forgets the parts that are not live, because they have expired, or were cancelled or dropped.
     pub(super) fn retain(&mut self, is_live: impl Fn(PartId) -> bool) {
         self.unannounced.retain(|&(_, id)| is_live(id));
+        self.deferred.retain(&is_live);
         self.changed.ids.retain(|&id| is_live(id));
         self.orphaned.ids.retain(|&id| is_live(id));
         self.page_by_id.retain(|&id, _| is_live(id));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tidings_core::{Event, EventKind, Lifetime, MemberState, NodeName};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::outbox::{MAX_PARTS_FOR_TAKEOVER, Queue};
+use super::outbox::{MAX_PARTS_FOR_TAKEOVER, Queue, SAVE_DELAY};
 use super::page::{MAX_ROWS, Page};
 use super::parts::KEPT_PARTS;
 use super::{ExpiringCounters, PREFIX, RECENT_PREFIX, SAVED_PREFIX, Shared};
@@ -18,8 +18,6 @@ use crate::readers::state_watch::Watch;
 /// The number of keys for recent pages. As many pages may be written in a burst.
 const RECENT_PAGES: u32 = 16;
 const RECENT_PAGE_SPACING: Duration = Duration::from_millis(20);
-/// How long a change waits for others with which to share a saved page.
-const SAVE_DELAY: Duration = Duration::from_secs(1);
 const SAVED_PAGE_SPACING: Duration = Duration::from_millis(50);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -53,12 +51,24 @@ async fn receive_pages(shared: &Shared, node: &WeakNode, mut watch: Watch) -> Re
             Notice::Event(Event {
                 kind: EventKind::Deleted { .. } | EventKind::StreamFailed { .. }, ..
             }) => {}
-            Notice::Event(Event { node: owner, .. }) => review_publisher(shared, &node, owner).await?,
+            Notice::Event(Event { node: owner, .. }) => {
+                count_live_nodes(shared, &node).await?;
+                review_publisher(shared, &node, owner).await?;
+            }
             // The watch repeats all keys, but not the nodes that were forgotten.
-            Notice::Gap { .. } => shared.lose_publishers(|_| true).await,
+            Notice::Gap { .. } => {
+                count_live_nodes(shared, &node).await?;
+                shared.lose_publishers(|_| true).await;
+            }
         }
     }
     Err(Error::Stopped)
+}
+
+async fn count_live_nodes(shared: &Shared, node: &Node) -> Result<(), Error> {
+    let [(_, live_nodes), ..] = node.inspect_state(|view| view.core.member_counts()).await?;
+    shared.update(|state| state.on_members_changed(live_nodes));
+    Ok(())
 }
 
 /// Finds out which parts `owner` still publishes after a change of its membership.
@@ -77,9 +87,13 @@ async fn announce_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error>
     let mut spent_until = Instant::now();
     let mut number = 0;
     loop {
+        let next_due_in = shared.lock().announce_overdue_hits();
         let ids = shared.lock().outbox.take_recent();
         if ids.is_empty() {
-            shared.has_recent_changes.notified().await;
+            match next_due_in {
+                Some(delay) => drop(timeout(delay, shared.has_recent_changes.notified()).await),
+                None => shared.has_recent_changes.notified().await,
+            }
             continue;
         }
         let page = shared.lock().publish(&ids);
@@ -97,16 +111,21 @@ async fn announce_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error>
 }
 
 async fn save_changes(shared: &Shared, node: &WeakNode) -> Result<(), Error> {
+    let save_delay = || shared.lock().outbox.save_delay();
     loop {
-        shared.has_unsaved_changes.notified().await;
-        let due_at = Instant::now() + SAVE_DELAY;
-        let mut is_done = shared.lock().outbox.len(Queue::Changed) == 0;
-        while !is_done {
-            sleep(SAVED_PAGE_SPACING).await;
-            if Instant::now() >= due_at || shared.lock().outbox.len(Queue::Changed) >= MAX_ROWS {
-                is_done =
-                    save_page(shared, &upgrade(node)?, Queue::Changed).await.is_ok_and(|is_last| is_last);
+        while save_delay().is_none() {
+            shared.has_unsaved_changes.notified().await;
+        }
+        let changed_at = Instant::now();
+        sleep(SAVED_PAGE_SPACING).await;
+        while let Some(delay) = save_delay() {
+            if timeout_at(changed_at + delay, shared.has_unsaved_changes.notified()).await.is_ok() {
+                continue;
             }
+            if save_page(shared, &upgrade(node)?, Queue::Changed).await.is_ok_and(|is_last| is_last) {
+                break;
+            }
+            sleep(SAVED_PAGE_SPACING).await;
         }
     }
 }
@@ -158,6 +177,7 @@ pub(super) async fn save_page(shared: &Shared, node: &Node, queue: Queue) -> Res
     if let Some((number, (page, ttl), ids)) = next_page() {
         let result = write_page(node, format!("{SAVED_PREFIX}{number:04}"), &page, Lifetime::ttl(ttl)).await;
         result.inspect_err(|_| shared.update(|state| state.outbox.save_again(&ids)))?;
+        shared.lock().on_page_saved(&page);
     }
     Ok(is_last)
 }

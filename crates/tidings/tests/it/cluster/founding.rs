@@ -246,3 +246,17 @@ async fn node_that_has_long_missed_a_silent_seed_waits_for_it_after_a_restart() 
     assert!(!ann.status().await?.joined);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn advice_names_methods_instead_of_commands() -> Result<(), Error> {
+    let network = Network::new();
+    let builder = |name| Node::builder(name).network(&network).seeds(["ann", "bob", "cid"]).shared_keys(true);
+    let ann = builder("ann").start().await?;
+    let fix = ann.shared()?.get("color").await.unwrap_err().suggested_fix().unwrap();
+    assert!(fix.ends_with("call `Node::found`"), "{fix}");
+    let _bob = builder("bob").start().await?;
+    sleep(Duration::from_secs(30)).await;
+    let warnings = ann.status().await?.warnings.join("\n");
+    assert!(warnings.contains("`Node::set_seeds`") && !warnings.contains("`tidings "), "{warnings}");
+    Ok(())
+}

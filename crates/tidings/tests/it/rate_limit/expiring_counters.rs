@@ -9,6 +9,7 @@ use tidings::testing::Network;
 use tidings::{Builder, Error, ErrorKind, Lifetime, Node};
 use tokio::time::sleep;
 
+mod limits;
 mod model;
 mod pages;
 

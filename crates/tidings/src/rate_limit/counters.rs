@@ -167,11 +167,14 @@ impl ExpiringCounters {
         let hash = hash_key(key);
         Ok(self.0.update(|state| {
             let now = state.clock.now();
-            let Some(change) = state.parts.add(hash, amount, ttl.min(Lifetime::MAX_TTL), now) else {
+            let ttl = ttl.min(Lifetime::MAX_TTL);
+            let Some(change) = state.parts.add(hash, amount, ttl, now) else {
                 return state.parts.total(hash, now.moment);
             };
-            if let Some(limit) = limit.filter(|_| amount > 0 && ttl >= MIN_WINDOW) {
-                let hit = Unsent { amount: amount.unsigned_abs(), limit, since: now.moment };
+            // A node that missed a window's first hit would begin another, whose overlap admits a second quota.
+            let opens_window = change.total.expires_in >= ttl;
+            if let Some(limit) = limit.filter(|_| amount > 0 && ttl >= MIN_WINDOW && !opens_window) {
+                let hit = Unsent { amount: change.after.abs_diff(change.before), limit, since: now.moment };
                 state.outbox.record_limited(change, hit);
             } else {
                 state.outbox.record(change);
@@ -200,8 +203,9 @@ impl ExpiringCounters {
         self.check_running()?;
         let hash = hash_key(key);
         self.0.update(|state| {
-            let id = state.parts.clear(hash, state.clock.now());
-            state.outbox.record_clear(id);
+            if let Some(id) = state.parts.clear(hash, state.clock.now()) {
+                state.outbox.record_clear(id);
+            }
         });
         Ok(())
     }

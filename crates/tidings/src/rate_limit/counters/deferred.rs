@@ -10,7 +10,7 @@ use super::page::PartId;
 /// The shortest window whose hits may be deferred.
 pub(super) const MIN_WINDOW: Duration = Duration::from_secs(10);
 /// How long a hit waits at most. A saved page has normally carried it by then, unless the disk is slow.
-pub(super) const MAX_DEFERRAL: Duration = Duration::from_millis(2_500);
+const MAX_DEFERRAL: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug, Default)]
 pub(super) struct DeferredHits {
@@ -27,10 +27,12 @@ pub(super) struct Unsent {
 }
 
 impl Unsent {
-    /// All nodes together hold back at most half of the room below the limit, and so nothing near it.
+    /// All nodes together hold back at most half of the room below the limit, and so nothing near it. None holds back
+    /// more than the others know, because they could not refund that.
     fn may_wait(self, total: u64, live_nodes: u64) -> bool {
-        let is_full_everywhere = total.saturating_sub(self.amount) >= self.limit;
-        is_full_everywhere || self.amount.saturating_mul(2 * live_nodes) <= self.limit.saturating_sub(total)
+        let sent = total.saturating_sub(self.amount);
+        let has_room = self.amount.saturating_mul(2 * live_nodes) <= self.limit.saturating_sub(total);
+        self.amount <= sent && (has_room || sent >= self.limit)
     }
 }
 

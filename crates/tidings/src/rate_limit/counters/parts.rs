@@ -1,13 +1,12 @@
 //! The parts of all counters, and which node publishes each. A counter's value is the sum of its parts.
 
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tidings_core::{Lifetime, Moment, NodeId, Time};
 
 use super::Count;
-use super::deferred::MAX_DEFERRAL;
 use super::page::{Page, PartCount, PartId, Row};
 
 /// An origin with this many parts loses the smallest of them, down to [`KEPT_PARTS`].
@@ -21,11 +20,6 @@ const SLICE_LEN: usize = 4_096;
 const CLEAR_ORIGIN: u64 = 0;
 /// How long a clear outlives the counts that it cancels, whose copies do not all expire at the same instant.
 const CLEAR_MARGIN: Duration = Duration::from_secs(1);
-/// How much later than another a part ends if its node began a window without knowing of that part's deferred hits.
-/// Smaller differences come from rounding and from the time in transit.
-const SEPARATE_WINDOW_LAG: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(3);
-/// A part with less time left may belong to the previous window.
-const MIN_ALIGNED_REMAINDER: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Parts {
@@ -120,17 +114,17 @@ impl Parts {
         Some(Change { id, before: part.count.sum(), after: count.sum(), total: self.total(hash, now.moment) })
     }
 
-    /// Cancels all parts of a counter, including those whose hits are still deferred elsewhere. Returns the clear that
-    /// says so.
-    pub(super) fn clear(&mut self, hash: u64, now: Time) -> PartId {
-        let unused_from =
-            self.live_parts(hash, now.moment).map(|(id, _)| id.started_at.saturating_add(1)).max();
-        let id = PartId { hash, origin: CLEAR_ORIGIN, started_at: now.wall.0.max(unused_from.unwrap_or(0)) };
+    /// Cancels all parts of a counter, and returns the clear that says so. Returns `None` if there is nothing to cancel.
+    pub(super) fn clear(&mut self, hash: u64, now: Time) -> Option<PartId> {
+        self.live_parts(hash, now.moment).find(|(id, _)| id.origin != CLEAR_ORIGIN)?;
+        let last_start = self.live_parts(hash, now.moment).map(|(id, _)| id.started_at).max()?;
+        let id =
+            PartId { hash, origin: CLEAR_ORIGIN, started_at: now.wall.0.max(last_start.saturating_add(1)) };
         // The size decides which clears a full origin keeps.
         let count = PartCount::default().added(self.sum_and_last_end(hash, now.moment).0, 0);
-        self.insert(id, Part { count, ends_at: now.moment + MAX_DEFERRAL, ..Part::default() }, now.moment);
+        self.insert(id, Part { count, ends_at: now.moment + CLEAR_MARGIN, ..Part::default() }, now.moment);
         self.cancel_parts_before(id, now.moment);
-        id
+        Some(id)
     }
 
     /// Merges a row of a page that expires after `ttl`. `publisher` is the live node that has the page, if any.
@@ -169,9 +163,6 @@ impl Parts {
         let is_published_here = part.publisher == Some(self.own_id);
         part.has_published |= is_published_here;
         self.insert(id, part, now);
-        if is_news {
-            self.align_ends(id.hash, now);
-        }
         if id.origin == CLEAR_ORIGIN && self.cancel_parts_before(id, now) {
             return Some(Duty::Save(id));
         }
@@ -249,18 +240,6 @@ impl Parts {
     fn has_own_part_ended_with(&self, hash: u64, end: Moment, ttl: Duration, now: Moment) -> bool {
         let mut own_parts = self.by_id.range(ids_of(hash)).filter(|(id, _)| id.origin == self.own_id.0);
         own_parts.any(|(_, part)| part.ends_at <= now && end <= part.ends_at + CLEAR_MARGIN.min(ttl / 2))
-    }
-
-    /// Joins the windows that several nodes have begun at about the same time. Their overlap would admit a second quota.
-    fn align_ends(&mut self, hash: u64, now: Moment) {
-        let counts =
-            self.live_parts(hash, now + MIN_ALIGNED_REMAINDER).filter(|(id, _)| id.origin != CLEAR_ORIGIN);
-        let Some(first_end) = counts.map(|(_, part)| part.ends_at).min() else { return };
-        for (id, part) in self.by_id.range_mut(ids_of(hash)) {
-            if id.origin != CLEAR_ORIGIN && SEPARATE_WINDOW_LAG.contains(&part.ends_at.since(first_end)) {
-                part.ends_at = first_end;
-            }
-        }
     }
 
     /// Every node saves each clear, because any node's disk may have a copy of what it cancels.

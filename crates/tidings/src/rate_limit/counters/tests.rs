@@ -112,8 +112,7 @@ fn extreme_rows_of_peers_do_not_overflow() {
             }
         }
         assert_eq!(parts.total(7, at(0)).value > 0, sum > 0);
-        let clear = parts.clear(7, time(0));
-        assert!(parts.is_live(clear, at(0)));
+        assert!(parts.clear(7, time(0)).is_some());
     }
 }
 
@@ -121,7 +120,7 @@ fn extreme_rows_of_peers_do_not_overflow() {
 fn a_clear_outlives_a_longer_part_that_arrives_late() {
     let mut parts = Parts::new(OWN, 1);
     parts.add(7, 1, Duration::from_secs(2), time(0));
-    let clear = parts.clear(7, time(0));
+    let clear = parts.clear(7, time(0)).unwrap();
     let late = row(id(7, 1), 5, 5);
     assert_eq!(parts.merge(&late, MINUTE, None, at(0)), Some(Duty::Save(clear)));
     assert_eq!(parts.merge(&late, MINUTE / 2, None, at(30)), None);

@@ -123,7 +123,9 @@ class Directory:
     def start_lock_if_free(self) -> Iterator[bool]:
         with closing(FileLock(self.path / "start.lock")) as lock:
             if is_held := lock.try_lock():
-                lock.write(f"another process is taking over the keys of stopped ones in {self.path}")
+                # A full disk must not prevent what frees its space.
+                with suppress(OSError):
+                    lock.write(f"another process is taking over the keys of stopped ones in {self.path}")
             yield is_held
 
     def reasons_of_starting_process(self) -> list[str]:

@@ -602,6 +602,9 @@ pub struct ReadyBody {
     /// The address of the agent's Consul-compatible API, if it is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consul: Option<SocketAddr>,
+    /// The address that serves only the metrics and the probes, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<SocketAddr>,
 }
 
 /// The confirmation that the agent's node has left the cluster.

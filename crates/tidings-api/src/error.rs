@@ -39,6 +39,8 @@ pub enum ExitKind {
     TokenRefused = 5,
     /// The agent cannot know the answer, or cannot carry out any such request at present.
     Unavailable = 6,
+    /// A preview with `--exit-code` has found differences.
+    Differs = 7,
 }
 
 impl CliError {

@@ -232,13 +232,14 @@ async fn run_node_and_servers(
     // fail.
     let bind_result = run_unless_shutdown(ClientSockets::bind(&settings, deadline), &mut signals).await;
     let Some(sockets) = bind_result.transpose()? else { return Ok(AfterStop::Exit) };
-    let ClientSockets { listeners, api_address, connections, dns_sockets, .. } = sockets;
+    let ClientSockets { listeners, api_address, connections, dns_sockets, metrics_listener, .. } = sockets;
     let startup_gate = StartupGate::new();
     let builder = http_listener_setup::advertise_api_address(unresolved_node_builder(config)?, &api_address);
     let node_startup = node_startup::start_node(builder, config, &consul_definitions.directory, deadline);
     let start_result = tokio::select! {
         start_result = run_unless_shutdown(node_startup, &mut signals) => start_result,
-        never = startup_gate.serve(&listeners, &connections, &access) => match never {},
+        never = startup_gate.serve(&listeners, &connections, Some(&access)) => match never {},
+        never = metrics_listener.serve_during_start() => match never {},
     };
     let Some((node, startup_instances)) = start_result.transpose()? else { return Ok(AfterStop::Exit) };
     let to_cli_error = |error| node_error_to_cli_error(&error);
@@ -270,7 +271,9 @@ async fn run_node_and_servers(
     #[cfg(feature = "consul")]
     let consul_api =
         sockets.consul_listener.serve(&state, &consul_definitions.directory, reload_sender).await;
-    announce_ready(&node, &state, config, dns_sockets.as_ref().map(|dns| dns.address), consul_address);
+    let dns_address = dns_sockets.as_ref().map(|dns| dns.address);
+    announce_ready(&node, &state, config, [dns_address, consul_address, metrics_listener.address]);
+    metrics_listener.serve(Arc::clone(&state));
     if let Some(sockets) = dns_sockets {
         let dns_server = DnsServer {
             node: node.clone(),
@@ -395,8 +398,7 @@ fn announce_ready(
     node: &Node,
     state: &AppState,
     config: &AgentConfig,
-    dns: Option<SocketAddr>,
-    consul: Option<SocketAddr>,
+    [dns, consul, metrics]: [Option<SocketAddr>; 3],
 ) {
     let name = node.name().to_string();
     let gossip_address = node.address();
@@ -411,6 +413,7 @@ fn announce_ready(
         api_socket,
         dns,
         consul,
+        metrics,
     };
     tracing::info!(name = %ready_body.name, gossip = %ready_body.gossip, api = %ready_body.api, encryption = %config.encryption, "started");
     match &config.data_dir {

@@ -16,6 +16,7 @@ use tidings_api::listen_address::ApiAddress;
 use tidings_core::Config;
 
 use crate::config::token_scope::TokenScope;
+use crate::config::token_tables::TokenDefinition;
 use crate::log::LogFormat;
 use crate::services::LocalInstance;
 
@@ -42,6 +43,7 @@ mod service_tags;
 mod settings_reference;
 pub mod settings_table;
 pub(crate) mod token_scope;
+pub(crate) mod token_tables;
 mod units;
 mod value_diagnostics;
 
@@ -62,11 +64,14 @@ pub struct AgentConfig {
     pub api_token_file: Option<PathBuf>,
     /// The file with the API's bearer tokens that allow only reads.
     pub api_read_token_file: Option<PathBuf>,
+    pub named_tokens: Vec<TokenDefinition>,
     pub api_token_scope: TokenScope,
     /// The file with the API's TLS certificate. `None` if the agent serves plain HTTP.
     pub api_tls_cert_file: Option<PathBuf>,
     /// The file with the private key for `api_tls_cert_file`.
     pub api_tls_key_file: Option<PathBuf>,
+    /// The address that serves only the metrics and the probes, without a token.
+    pub metrics_address: Option<SocketAddr>,
     /// Whether the agent serves its web page.
     pub is_ui_enabled: bool,
     pub accepts_shared_writes: bool,
@@ -169,9 +174,11 @@ impl Default for AgentConfig {
             api_allowed_hosts: Vec::new(),
             api_token_file: None,
             api_read_token_file: None,
+            named_tokens: Vec::new(),
             api_token_scope: TokenScope::default(),
             api_tls_cert_file: None,
             api_tls_key_file: None,
+            metrics_address: None,
             is_ui_enabled: true,
             accepts_shared_writes: true,
             cluster_name: core_defaults.cluster,
@@ -240,9 +247,9 @@ impl AgentConfig {
         false
     }
 
-    /// Returns whether the agent has tokens of either kind.
+    /// Returns whether the agent has tokens of any kind.
     pub(crate) fn has_token_file(&self) -> bool {
-        self.api_token_file.is_some() || self.api_read_token_file.is_some()
+        self.api_token_file.is_some() || self.api_read_token_file.is_some() || !self.named_tokens.is_empty()
     }
 
     /// Returns the TCP addresses at which the agent serves HTTP, each with the name of its setting.

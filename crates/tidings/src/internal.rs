@@ -61,6 +61,7 @@ pub mod shared {
     pub use crate::shared::scoped_reads::{
         has_whole_store, history, is_overgrown, next_store, peek, ready_store, scope_changed,
     };
+    pub use crate::shared::spread::{Spread, query_spread};
     pub use crate::shared::store::{SavedMap, read_saved_records};
     pub use crate::shared::warnings::default_cluster_warning;
     pub use crate::shared::writing::{delete_starting_with, effects};

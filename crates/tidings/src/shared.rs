@@ -32,6 +32,7 @@ mod previous_files;
 pub(crate) mod reader;
 pub(crate) mod scope;
 pub(crate) mod scoped_reads;
+pub(crate) mod spread;
 pub(crate) mod store;
 pub(crate) mod unheard_seed;
 pub(crate) mod warnings;

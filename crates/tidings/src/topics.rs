@@ -8,6 +8,7 @@
 pub(crate) mod cluster_queries;
 pub(crate) mod node_methods;
 pub(crate) mod publish_receipt;
+pub(crate) mod spread_answer;
 
 // Messages are stored as keys in their publisher's state, so they are not queued per subscriber. The driver
 // only tells each subscription which publishers have new messages, and the subscription fetches them in
@@ -363,6 +364,12 @@ impl Subscriptions {
         commands: &mpsc::WeakSender<Command>,
     ) {
         while let Some(query) = core.poll_query() {
+            if query.topic.as_str() == spread_answer::SPREAD_TOPIC {
+                core.handle_subscriber_count(now, query.id, 1);
+                // The answer is never too long.
+                let _ = core.answer_query(now, query.id, 0, spread_answer::answer(core, &query.value));
+                continue;
+            }
             let subscribers = self.by_topic.get(&query.topic).into_iter().flatten();
             let answering = subscribers.filter(|subscriber| {
                 !subscriber.wakeup.is_closed() && lock_inbox(&subscriber.inbox).answers_queries

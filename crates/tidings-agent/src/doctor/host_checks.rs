@@ -258,5 +258,6 @@ fn local_agent_client(config: &AgentConfig, api_ca: Option<PathBuf>) -> Result<A
     })?;
     let output_args = OutputArgs { output: OutputFormat::Json };
     let api_token_file = config.api_read_token_file.clone().or_else(|| config.api_token_file.clone());
+    let api_token_file = api_token_file.or_else(|| Some(config.named_tokens.first()?.file.clone()));
     AgentClient::new(&ClientArgs { api, api_token_file, api_ca, output_args }, AGENT_REQUEST_TIMEOUT)
 }

@@ -13,4 +13,5 @@ mod openapi;
 mod pubsub_topics;
 mod query_params;
 pub(crate) mod shared_keys;
+mod token_rights;
 mod web_ui;

@@ -19,6 +19,9 @@ pub const UNWRITTEN_INDEX: u64 = 1;
 /// The maximum size of an import. It allows for a full store whose values are in base64.
 pub const MAX_IMPORT_BYTES: usize = 128 << 20;
 
+/// The number of changed keys that the result of an import names.
+pub const MAX_LISTED_CHANGES: usize = 100;
+
 /// A key that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SharedKeyBody {
@@ -134,6 +137,9 @@ pub struct SharedImportResultBody {
     /// Present only in a dry run: the keys that would change, sorted by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Vec<SharedEffectBody>>,
+    /// The first hundred keys that the import has changed, sorted by name. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub applied: Vec<SharedEffectBody>,
     /// Whether another node keeps each key. It is false in a dry run.
     pub confirmed: bool,
     /// Present with the status 202, which means that the wait for a confirmation timed out.
@@ -155,13 +161,28 @@ pub struct SharedEffectCountsBody {
     pub deleted: usize,
 }
 
-/// What an import would do to one key.
+/// What an import does to one key.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SharedEffectBody {
     /// The name of the key.
     pub key: String,
     /// `add`, `change` or `delete`.
     pub action: String,
+}
+
+/// Which live nodes have the same shared keys under a prefix as this one. Nodes without shared keys are left out.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedSpreadBody {
+    /// The number of keys under the prefix, or null if this node has never seen one, not even a deleted one.
+    pub keys: Option<usize>,
+    /// The nodes that have the same keys, including this one.
+    pub same: Vec<String>,
+    /// The nodes that lack a write, have one that this node lacks, or are still downloading the keys.
+    pub different: Vec<String>,
+    /// The nodes that did not answer within two seconds.
+    pub silent: Vec<String>,
+    /// The nodes of release 0.2.0, which cannot answer.
+    pub unknown: Vec<String>,
 }
 
 /// The result of deleting the shared keys under a prefix.

@@ -14,6 +14,9 @@ use tidings::membership::{CrashEvidence, UnreachableCause};
 use crate::bodies::AccuserBody;
 use crate::text_format::{escape_for_terminal, format_truncated_list};
 
+/// The number of names in the short description of some keys.
+const MAX_SHORT_NAMES: usize = 5;
+
 /// The recent changes of nodes and service instances, with a time series of the number of writes and the
 /// number of nodes in each state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +32,7 @@ pub struct TimelineBody {
     /// The changes of shared keys, oldest first.
     #[serde(default)]
     pub shared_changes: Vec<SharedChangeBody>,
-    /// Present if the agent has discarded the changes of shared keys up to this time.
+    /// Present if shared keys were changed up to this time, before the agent started or too often for it to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_omitted_until: Option<String>,
 }
@@ -55,7 +58,7 @@ pub struct SharedChangeBody {
 pub struct KeySummaryBody {
     /// The number of keys.
     pub count: usize,
-    /// Up to five of their names.
+    /// Their first hundred names, in sorted order.
     pub names: Vec<String>,
     /// The longest text with which all names begin.
     pub prefix: String,
@@ -66,14 +69,25 @@ impl KeySummaryBody {
     pub fn new(KeySummary { count, names, prefix }: KeySummary) -> Option<Self> {
         (count > 0).then_some(Self { count, names, prefix })
     }
+
+    /// Describes the keys with all names that are known, instead of the first few.
+    pub fn with_names(&self) -> String {
+        if self.count <= MAX_SHORT_NAMES {
+            return self.to_string();
+        }
+        let folder = if self.prefix.is_empty() { String::new() } else { format!(" under {}", self.prefix) };
+        let unnamed = self.count.saturating_sub(self.names.len());
+        let rest = if unnamed == 0 { String::new() } else { format!(" and {unnamed} more") };
+        format!("{} shared keys{folder}: {}{rest}", self.count, self.names.join(", "))
+    }
 }
 
 impl fmt::Display for KeySummaryBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.names.join(", ");
+        let names = self.names[..self.names.len().min(MAX_SHORT_NAMES)].join(", ");
         match (self.count, self.prefix.as_str()) {
             (1, _) => write!(f, "shared key {names}"),
-            (count, _) if count == self.names.len() => write!(f, "shared keys {names}"),
+            (count, _) if count <= MAX_SHORT_NAMES => write!(f, "shared keys {names}"),
             (count, "") => write!(f, "{count} shared keys, such as {names}"),
             (count, prefix) => write!(f, "{count} shared keys under {prefix}"),
         }

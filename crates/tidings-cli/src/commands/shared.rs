@@ -2,17 +2,20 @@
 
 mod import;
 mod import_file;
+mod preview;
+mod source;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde::de::IgnoredAny;
 use tidings::internal::check_deleted_prefix;
 use tidings::shared::SharedRecord;
 use tidings_api::bodies::StatusBody;
 use tidings_api::bodies::shared_keys::{
-    SharedKeyBody, SharedListBody, SharedPrefixDeletionBody, SharedWriteBody,
+    SharedEffectBody, SharedKeyBody, SharedListBody, SharedPrefixDeletionBody, SharedWriteBody,
 };
 use tidings_api::error::{CliError, ExitKind};
 use tidings_api::likely_mistakes::print_warning;
@@ -23,6 +26,7 @@ use crate::commands::kv::{format_value_preview, print_value, read_value_from_std
 use crate::commands::{REQUEST_TIMEOUT, new_client, parse_wait_duration};
 use crate::exec_handler;
 use crate::output::{self, Column, OutputFormat};
+use preview::PreviewArgs;
 
 /// How long it may take to export or import a full store, also over a slow link.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -50,11 +54,13 @@ pub enum SharedCommand {
     /// Delete a shared key or a folder, and wait until another node knows
     Delete {
         /// The name of the key
-        #[arg(required_unless_present = "prefix")]
+        #[arg(required_unless_present = "prefix", conflicts_with = "dry_run")]
         key: Option<String>,
         /// Delete all keys in this folder, such as app/, in one step
         #[arg(long, conflicts_with = "key", value_parser = parse_deleted_prefix)]
         prefix: Option<String>,
+        #[command(flatten)]
+        preview: PreviewArgs,
         #[command(flatten)]
         args: SharedWriteArgs,
     },
@@ -77,7 +83,7 @@ pub enum SharedCommand {
         #[command(flatten)]
         args: PrefixArgs,
     },
-    /// Write all keys of an export in one step, or none of them. Other keys stay, unless you pass --prune
+    /// Write all keys of an export, a folder or a settings file in one step, or none of them. Other keys stay, unless you pass --prune
     Import(import::ImportArgs),
 }
 
@@ -111,7 +117,10 @@ pub fn run(command: SharedCommand) -> Result<(), CliError> {
             };
             args.report("set", args.client()?.put(&write_path(&key, args.wait), &value, None))
         }
-        SharedCommand::Delete { key: None, prefix, args } => {
+        SharedCommand::Delete { key: None, prefix, preview, args } if preview.dry_run => {
+            preview_deletion(&PrefixArgs { prefix, client_args: args.client_args }, &preview)
+        }
+        SharedCommand::Delete { key: None, prefix, args, .. } => {
             delete_prefix(&prefix.unwrap_or_default(), &args)
         }
         SharedCommand::Delete { key: Some(key), args, .. } => {
@@ -206,6 +215,48 @@ fn delete_prefix(prefix: &str, args: &SharedWriteArgs) -> Result<(), CliError> {
     finish_write(warning, hint.as_deref())
 }
 
+fn preview_deletion(args: &PrefixArgs, preview: &PreviewArgs) -> Result<(), CliError> {
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    if prefix.is_empty() || prefix.starts_with('/') {
+        let fix = "check for an unset variable, and name a folder such as app/";
+        return Err(CliError::new(ExitKind::Failed, "the prefix is empty or begins with a slash", fix));
+    }
+    let (_, SharedListBody { keys, .. }) = args.fetch(TRANSFER_TIMEOUT)?;
+    require_current(&args.client_args, "preview", preview.stale)?;
+    let to_effect =
+        |entry: &SharedKeyBody| SharedEffectBody { key: entry.key.clone(), action: "delete".to_owned() };
+    let effects = keys.iter().map(to_effect).collect();
+    let changes = preview::with_values(effects, if preview.diff { keys } else { Vec::new() }, []);
+    let json = serde_json::json!({"deleted": changes.len(), "changes": changes, "confirmed": false});
+    output::print_object(args.client_args.output_args.output, &json.to_string(), |_: IgnoredAny| {
+        let count = format_count(changes.len(), "key");
+        Ok(format!(
+            "{}would delete {count} under {}",
+            preview::describe(&changes),
+            escape_for_terminal(prefix)
+        ))
+    })?;
+    preview.finish(changes.len())
+}
+
+/// Fails if the agent's keys may be too old for an export or a preview, which `action` names.
+fn require_current(client_args: &ClientArgs, action: &str, allows_stale: bool) -> Result<(), CliError> {
+    let status: StatusBody = output::parse_response(&new_client(client_args)?.get("/v1/status")?)?;
+    if status.stopping {
+        return Err(CliError::new(
+            ExitKind::Unavailable,
+            "the agent is stopping",
+            format!("{action} at another agent"),
+        ));
+    }
+    if status.cut_off && !allows_stale {
+        let fix =
+            format!("{action} at another agent, remove the machines that are gone for good, or pass --stale");
+        return Err(CliError::new(ExitKind::Unavailable, format!("the {action} may be out of date"), fix));
+    }
+    Ok(())
+}
+
 fn get(key: &str, client_args: &ClientArgs) -> Result<(), CliError> {
     let body = new_client(client_args)?.get(&format!("/v1/shared/{}", percent_encode(key)))?;
     let entry: SharedKeyBody = output::parse_response(&body)?;
@@ -225,14 +276,7 @@ fn export(args: &PrefixArgs, allows_stale: bool) -> Result<(), CliError> {
         let fix = "export at another agent, or see `tidings status`; `tidings shared list -o json` prints what is here";
         return Err(CliError::new(ExitKind::Unavailable, format!("the export may lack keys: {reason}"), fix));
     }
-    let status: StatusBody = output::parse_response(&new_client(&args.client_args)?.get("/v1/status")?)?;
-    if status.stopping {
-        return Err(CliError::new(ExitKind::Unavailable, "the agent is stopping", "export at another agent"));
-    }
-    if status.cut_off && !allows_stale {
-        let fix = "export at another agent, remove the machines that are gone for good, or pass --stale";
-        return Err(CliError::new(ExitKind::Unavailable, "the export may be out of date", fix));
-    }
+    require_current(&args.client_args, "export", allows_stale)?;
     let exit_kind = if list.warning.is_some() { ExitKind::Unavailable } else { ExitKind::Failed };
     if list.never_written {
         let fix =

@@ -60,8 +60,10 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
     let change_count = format_count(rows.len(), "change");
     let mut lines = Vec::new();
     if let Some(time) = &timeline.shared_omitted_until {
-        lines
-            .push(format!("changes of shared keys up to {} are no longer stored", escape_for_terminal(time)));
+        lines.push(format!(
+            "this agent knows the changes of shared keys only since {}, and the writers' logs have the earlier ones",
+            escape_for_terminal(time)
+        ));
     }
     if !rows.is_empty() {
         lines.push(output::format_table(&columns, rows));
@@ -87,8 +89,9 @@ fn format_timeline_table(timeline: &TimelineBody, since: Duration) -> String {
 }
 
 fn shared_change_row(SharedChangeBody { at, writer, set, deleted }: &SharedChangeBody) -> Vec<String> {
-    let set = set.iter().map(|keys| format!("set {keys}"));
-    let parts: Vec<_> = set.chain(deleted.iter().map(|keys| format!("deleted {keys}"))).collect();
+    let set = set.iter().map(|keys| format!("set {}", keys.with_names()));
+    let parts: Vec<_> =
+        set.chain(deleted.iter().map(|keys| format!("deleted {}", keys.with_names()))).collect();
     [at, writer.as_deref().unwrap_or("(unknown)"), "-", &parts.join("; ")].map(escape_for_terminal).into()
 }
 

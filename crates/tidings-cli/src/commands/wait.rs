@@ -21,11 +21,12 @@ use own_instances::OwnInstancesCondition;
 
 mod drain_hint;
 mod own_instances;
+mod spread;
 
 /// The arguments of `tidings wait`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("condition").required(true).multiple(true)
-          .args(["members", "at_least", "converged", "ready", "shared", "own_instances", "services", "keys"]))]
+          .args(["members", "at_least", "converged", "ready", "shared", "spread", "own_instances", "services", "keys"]))]
 pub struct WaitArgs {
     /// Wait until exactly this many nodes are live, including this node
     #[arg(long, value_name = "NUMBER")]
@@ -46,6 +47,9 @@ pub struct WaitArgs {
     /// Wait until this node has the cluster's shared keys and counts. Use this on a new node before you stop an old one
     #[arg(long)]
     pub(crate) shared: bool,
+    /// Wait until every live node has the same shared keys under this prefix, as after a push. Can be repeated
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) spread: Vec<String>,
     /// Wait until every service instance of this node has passed its health check or is in maintenance, and
     /// all live nodes have confirmed that they know. Use this between the nodes of a rolling restart
     #[arg(long)]
@@ -283,6 +287,9 @@ fn evaluate_conditions(args: &WaitArgs, client: &AgentClient) -> Result<Vec<Cond
     }
     if args.shared {
         conditions.push(evaluate_shared_keys(client)?);
+    }
+    for prefix in &args.spread {
+        conditions.push(spread::evaluate(prefix, client)?);
     }
     for ServiceCondition { name, min_instances: min_count } in &args.services {
         let live_count = match client.get(&format!("/v1/services/{}?live=true", percent_encode(name))) {

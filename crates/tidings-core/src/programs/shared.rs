@@ -133,8 +133,8 @@ impl Participant {
         Self {
             readiness: Readiness::new(!store.is_empty(), has_lost_map, now.moment + founder_wait),
             watermark: Watermark::new(id, now.moment),
+            merges: Merges::new(now.wall, &store),
             store,
-            merges: Merges::new(now.wall),
             next_slice_at: None,
             is_compacting: false,
             max_named_tombstones: MAX_NAMED_TOMBSTONES,

@@ -44,8 +44,8 @@ pub(super) struct ConfigReloader<'a> {
 }
 
 /// The settings from which [`AccessControl`] is loaded.
-const ACCESS_SETTINGS: [&str; 5] =
-    ["api_token_file", "api_read_token_file", "api_token_for", "api_cert", "api_key"];
+const ACCESS_SETTINGS: [&str; 6] =
+    ["api_token_file", "api_read_token_file", "token", "api_token_for", "api_cert", "api_key"];
 
 /// How long a reload may take to read the configuration files. After this time the reload fails, and the next
 /// reload can try again.
@@ -267,6 +267,7 @@ impl ConfigReloader<'_> {
         let running = &mut self.running_config;
         running.api_token_file.clone_from(&new_config.api_token_file);
         running.api_read_token_file.clone_from(&new_config.api_read_token_file);
+        running.named_tokens.clone_from(&new_config.named_tokens);
         running.api_token_scope = new_config.api_token_scope;
         running.api_tls_cert_file.clone_from(&new_config.api_tls_cert_file);
         running.api_tls_key_file.clone_from(&new_config.api_tls_key_file);

@@ -13,6 +13,7 @@ use crate::config::ResolvedConfig;
 #[cfg(feature = "consul")]
 use crate::consul::ConsulListener;
 use crate::dns::DnsSockets;
+use crate::http::server::metrics::MetricsListener;
 use crate::http::{BindError, ConnectionTracker, Listeners};
 
 /// How often a port is tried. The delay counts against the peers' patience.
@@ -25,6 +26,7 @@ pub(super) struct ClientSockets {
     pub(super) api_address: ApiAddress,
     pub(super) connections: ConnectionTracker,
     pub(super) dns_sockets: Option<DnsSockets>,
+    pub(super) metrics_listener: MetricsListener,
     #[cfg(feature = "consul")]
     pub(super) consul_listener: ConsulListener,
 }
@@ -37,7 +39,9 @@ impl ClientSockets {
         let dns_sockets =
             bind_patiently(deadline, async || config.dns_address.map(DnsSockets::bind).transpose()).await?;
         let connections = ConnectionTracker::new();
+        let bind_metrics = async || MetricsListener::bind(config.metrics_address, &connections).await;
         Ok(Self {
+            metrics_listener: bind_patiently(deadline, bind_metrics).await?,
             #[cfg(feature = "consul")]
             consul_listener: bind_patiently(deadline, async || {
                 ConsulListener::bind(config, &connections).await

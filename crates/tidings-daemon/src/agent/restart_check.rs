@@ -134,6 +134,7 @@ fn check_ports(node: &Node, running: &AgentConfig, next: &AgentConfig) -> Result
         ("listen", running.gossip_listen_address.or(Some(chosen)), next_listen),
         ("api", running.api_address.tcp_address, next.api_address.tcp_address),
         ("dns", running.dns_address, next.dns_address),
+        ("metrics", running.metrics_address, next.metrics_address),
         #[cfg(feature = "consul")]
         ("consul", running.consul_address, next.consul_address),
     ] {

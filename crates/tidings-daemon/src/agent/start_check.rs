@@ -105,9 +105,9 @@ fn check_client_addresses(config: &AgentConfig) -> Result<(), CliError> {
         ))
     };
     let mut taken = Vec::from_iter(config.gossip_listen_address.map(|listen| ("listen", listen)));
-    for (setting, address) in
-        config.http_addresses().into_iter().chain(config.dns_address.map(|dns| ("dns", dns)))
-    {
+    let others = [("dns", config.dns_address), ("metrics", config.metrics_address)];
+    let others = others.into_iter().filter_map(|(setting, address)| Some((setting, address?)));
+    for (setting, address) in config.http_addresses().into_iter().chain(others) {
         if let Err(error) = try_address(address) {
             return refuse(&address, setting, &error);
         }

@@ -11,7 +11,7 @@ pub(super) const CONFIG_FLAG_ID: &str = "config";
 pub(super) const HELP_GROUPS: &[(Option<&str>, &[&str])] = &[
     (None, &["name", "listen", "seed", "data_dir", CONFIG_FLAG_ID, "api"]),
     (Some("Cluster membership"), &["cluster", "advertise", "neighbour", "renamed_from", "wait_for_name"]),
-    (Some("HTTP API"), &["ui", "api_host", "ready_alone_after"]),
+    (Some("HTTP API"), &["ui", "api_host", "metrics", "ready_alone_after"]),
     (
         Some("Security"),
         &[

@@ -30,6 +30,7 @@ type TableKeys = BTreeMap<Spanned<String>, IgnoredAny>;
 #[serde(default)]
 struct Tables {
     service: Vec<TableKeys>,
+    token: Vec<TableKeys>,
     requests: TableKeys,
     cassandra: TableKeys,
 }
@@ -43,8 +44,12 @@ pub(super) fn find_misplaced_setting(text: &str) -> Option<MisplacedSetting> {
         .service
         .iter()
         .flat_map(BTreeMap::keys)
-        .filter(|key| !KEYS_SHARED_WITH_SERVICES.contains(&key.get_ref().as_str()))
+        .filter(|key| {
+            !KEYS_SHARED_WITH_SERVICES.contains(&key.get_ref().as_str()) && key.get_ref() != "token"
+        })
         .map(|key| (key, "[[service]]"));
+    let token_keys = tables.token.iter().flat_map(BTreeMap::keys);
+    let token_keys = token_keys.filter(|key| !["name", "token"].contains(&key.get_ref().as_str()));
     let request_keys = tables.requests.keys().map(|key| (key, "[requests]"));
     // In a build without Cassandra support, the whole table is unknown, and moving a key would not help.
     let cassandra_keys = tables
@@ -53,6 +58,7 @@ pub(super) fn find_misplaced_setting(text: &str) -> Option<MisplacedSetting> {
         .filter(|key| cfg!(feature = "cassandra") && !is_setting(&format!("cassandra.{}", key.get_ref())))
         .map(|key| (key, "[cassandra]"));
     let (key, table_header) = service_keys
+        .chain(token_keys.map(|key| (key, "[[token]]")))
         .chain(request_keys)
         .chain(cassandra_keys)
         .filter(|(key, _)| is_setting(key.get_ref()))

@@ -32,6 +32,7 @@ use crate::config::misplaced_setting::{MisplacedSetting, find_misplaced_setting}
 use crate::config::platform_quirks::{is_kubernetes_service_variable, trim_and_unquote_value};
 use crate::config::service_tags::{SuspiciousTag, restore_tag_text};
 use crate::config::settings_table::{SETTINGS, SettingSpec};
+use crate::config::token_tables::parse_token_tables;
 use crate::config::value_diagnostics::{collect_warnings, describe_refusal};
 use crate::log::LogFormat;
 use crate::services::parse_service_tables;
@@ -351,6 +352,12 @@ impl RawSetting {
 
     /// Builds the error for an invalid value, which shows the value, its origin and the accepted values.
     fn invalid_value_error(&self, setting: &SettingSpec) -> CliError {
+        if setting.key == "token" {
+            let reason =
+                parse_token_tables(&trim_and_unquote_value(self.value.clone())).err().unwrap_or_default();
+            let message = format!("invalid [[token]] ({}): {reason}", self.origin);
+            return CliError::new(ExitKind::Usage, message, format!("use {}", setting.valid_values_hint));
+        }
         if setting.is_file_only() {
             return self.invalid_service_table_error();
         }
@@ -542,7 +549,9 @@ fn read_config_file(
             flatten_table(key.into_inner(), value.into_inner(), source_text)
         {
             let setting = SETTINGS.iter().find(|setting| setting.has_name_in_file(&toml_path));
-            if consumer == SettingsConsumer::NextProgram && setting.is_none_or(SettingSpec::is_file_only) {
+            if consumer == SettingsConsumer::NextProgram
+                && setting.is_none_or(|setting| setting.key == "service")
+            {
                 continue;
             }
             let Some(setting) = setting else {

@@ -10,7 +10,8 @@ use crate::config::settings_table::SETTINGS;
 use crate::services::ServiceDefinition;
 
 /// The fields and settings whose names are also common as tags.
-const PLAUSIBLE_TAGS: [&str; 8] = ["api", "cluster", "id", "mode", "name", "service", "ui", "zone"];
+const PLAUSIBLE_TAGS: [&str; 10] =
+    ["api", "cluster", "id", "metrics", "mode", "name", "service", "token", "ui", "zone"];
 
 /// A tag whose name is that of a service's field or of a setting.
 #[derive(Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use tidings_core::Config;
 
 use crate::config::gossip_address::{AdvertiseAddress, parse_listen_address};
 use crate::config::token_scope::TokenScope;
+use crate::config::token_tables::{TokenDefinition, parse_token_tables};
 use crate::config::units::{format_duration, format_size, parse_duration, parse_size};
 use crate::config::{AgentConfig, node_name_from_hostname};
 use crate::log::{LogFormat, parse_log_filter};
@@ -72,7 +73,7 @@ impl SettingSpec {
     /// Returns whether the setting can only be given in the configuration file, because its value consists of
     /// TOML tables, such as `[[service]]`.
     pub(super) fn is_file_only(&self) -> bool {
-        self.key == "service"
+        matches!(self.key, "service" | "token")
     }
 
     /// Returns the name of the setting's flag, without the leading `--`.
@@ -223,6 +224,19 @@ pub const SETTINGS: &[SettingSpec] = &[
             store_parsed_value(&mut config.api_read_token_file, Some(parse_path(value.as_str()?)?))
         },
         to_json: |config| json!(config.api_read_token_file),
+    },
+    SettingSpec {
+        key: "token",
+        value_name: "TABLE",
+        help: "Named tokens that can read everything, but write only what they list. Each has a [[token]] table in the \
+               configuration file",
+        valid_values_hint: "one [[token]] table for each token, with `name`, `file`, and a list `write` of the rights \
+                            \"shared:PREFIX\", \"shared\", \"messages\", \"services\", \"counters\" and \"keys\"",
+        is_repeatable: true,
+        parse_into: |config, value| {
+            store_parsed_value(&mut config.named_tokens, parse_token_tables(value).ok()?)
+        },
+        to_json: |config| config.named_tokens.iter().map(TokenDefinition::to_json).collect(),
     },
     SettingSpec {
         key: "api_token_for",
@@ -387,6 +401,19 @@ pub const SETTINGS: &[SettingSpec] = &[
             text => store_parsed_value(&mut config.dns_address, Some(parse_server_address(text, 8600)?)),
         },
         to_json: |config| config.dns_address.map_or_else(|| json!("off"), |dns| json!(dns)),
+    },
+    SettingSpec {
+        key: "metrics",
+        value_name: "IP:PORT",
+        help: "A further address that serves only /metrics, /livez and /readyz, over plain HTTP and without a token, \
+               for example 0.0.0.0:8437, or off",
+        valid_values_hint: "an address such as 0.0.0.0:8437, or off; port 0 picks a free port",
+        is_repeatable: false,
+        parse_into: |config, value| match value.as_str()? {
+            text if text.eq_ignore_ascii_case("off") => store_parsed_value(&mut config.metrics_address, None),
+            text => store_parsed_value(&mut config.metrics_address, Some(parse_server_address(text, 8437)?)),
+        },
+        to_json: |config| config.metrics_address.map_or_else(|| json!("off"), |address| json!(address)),
     },
     SettingSpec {
         key: "service",

@@ -25,10 +25,12 @@ use tidings_consul::{
     ApiRequest, KvRequest, LatestCheckOutputs, ReadRequest, ReadResponse, RequestError, WatchScope,
 };
 
+use crate::config::token_tables::Area;
 use crate::consul::ConsulApi;
+use crate::http::access_control::credential::Need;
 use crate::http::request_body::read_body_within;
 use crate::http::server::consul::plain_text_error_response;
-use crate::http::state::shared_write_log::ClientAddress;
+use crate::http::state::shared_write_log::Writer;
 use crate::services::NotReadyError;
 
 /// The maximum size of a request body. It is larger than any registration that could be gossiped.
@@ -54,6 +56,7 @@ fn request_error_response(RequestError { status, text }: RequestError) -> Respon
 impl ConsulApi {
     async fn dispatch_request(self: Arc<Self>, request: Request) -> Result<Response, Response> {
         let (parts, body) = request.into_parts();
+        let client = Writer::of(&parts);
         let path = remove_repeated_slashes(parts.uri.path());
         let max_bytes =
             if path.starts_with("/v1/kv/") { SharedRecord::MAX_VALUE_LEN } else { MAX_BODY_BYTES };
@@ -88,7 +91,6 @@ impl ConsulApi {
         let kv_request = path
             .strip_prefix(&["kv".to_owned()])
             .map(|key| KvRequest::parse(method.as_str(), key, &query, &self.datacenter));
-        let client: ClientAddress = parts.extensions.get().copied().unwrap_or_default();
         if self.serves_kv
             && let Some(request) = kv_request
         {
@@ -97,13 +99,16 @@ impl ConsulApi {
         }
         // Most routes ignore the body. The others parse it as JSON, which refuses malformed text.
         let body = decode_text(&body).map(String::from).map_or(body, Bytes::from);
-        match ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
-            .map_err(request_error_response)?
-        {
+        let request = ApiRequest::parse(method.as_str(), &path, &query, &body, &self.datacenter)
+            .map_err(request_error_response)?;
+        if let Some(need) = need_of(&request) {
+            client.credential.check(need).map_err(plain_text_error_response)?;
+        }
+        match request {
             ApiRequest::Question(mut read_request) => match kv_request {
                 Some(Ok(request)) => self.read_disabled_kv(&request, &read_request).await,
                 None | Some(Err(_)) => {
-                    read_request.is_from_other_machine = client.is_on_other_machine();
+                    read_request.is_from_other_machine = client.address.is_on_other_machine();
                     self.handle_read_request(&read_request).await
                 }
             },
@@ -233,6 +238,15 @@ impl ConsulApi {
             problem = self.app_state.wait_for_shutdown() => Err(plain_text_error_response(problem)),
             () = self.catalog_view.wait_for_new_response(scope, read_request) => Ok(()),
         }
+    }
+}
+
+/// Returns what a token must allow for `request`, or `None` for a read. The KV store checks each key for itself.
+fn need_of(request: &ApiRequest) -> Option<Need> {
+    match request {
+        ApiRequest::Question(_) => None,
+        ApiRequest::Change(_) => Some(Need::Right(Area::Services)),
+        ApiRequest::Command(_) => Some(Need::FullToken),
     }
 }
 

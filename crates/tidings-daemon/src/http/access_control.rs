@@ -3,6 +3,7 @@
 //! Both are read from files at startup and at each reload. The `middleware::auth` module calls
 //! `AccessControl::authorize` for each request.
 
+pub(crate) mod credential;
 pub(super) mod exempt_paths;
 
 use std::net::SocketAddr;
@@ -21,7 +22,9 @@ use tidings_api::listen_address::is_loopback;
 
 use crate::config::AgentConfig;
 use crate::config::token_scope::TokenScope;
-use crate::http::problem_details::{Problem, ProblemKind};
+use crate::config::token_tables::Right;
+use crate::http::problem_details::Problem;
+use credential::{Credential, Need, Token};
 
 /// The kind of connection on which a request arrived. The server attaches it to each request as an extension.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,11 +41,7 @@ pub(crate) enum ConnectionKind {
 
 /// The API's tokens and TLS identity, as loaded from their files.
 pub struct AccessControl {
-    /// The SHA-256 hash of each token that allows everything. Hashes all have the same length, so comparing them
-    /// does not reveal a token's length.
-    token_hashes: Vec<Digest>,
-    /// The same for the tokens that allow only reads.
-    read_token_hashes: Vec<Digest>,
+    tokens: Vec<Arc<Token>>,
     token_scope: TokenScope,
     /// The path of the certificate file and the TLS identity loaded from it. `None` if the agent serves plain
     /// HTTP.
@@ -67,69 +66,54 @@ impl ConnectionKind {
 impl AccessControl {
     /// Loads the token file, certificate and private key that `config` names.
     pub fn load(config: &AgentConfig) -> Result<Self, CliError> {
-        let token_hashes = load_token_hashes(config.api_token_file.as_deref())?;
-        let read_token_hashes = load_token_hashes(config.api_read_token_file.as_deref())?;
-        if read_token_hashes.iter().any(|hash| contains_hash(&token_hashes, hash)) {
-            let message = "a token of api_read_token_file is in api_token_file too, so it could also write";
-            return Err(CliError::new(ExitKind::Usage, message, "put a different token into each file"));
-        }
+        let tokens = load_tokens(config)?;
         let certificate = match (&config.api_tls_cert_file, &config.api_tls_key_file) {
             (Some(file), Some(key)) => Some((file.clone(), certificates::load_identity(file, key)?)),
             _ => None,
         };
-        let secret_files = [&config.api_token_file, &config.api_read_token_file, &config.api_tls_key_file];
-        for file in secret_files.into_iter().flatten() {
+        if let Some(file) = &config.api_tls_key_file {
             warn_if_readable_by_others(file);
         }
         let key_file = config.encryption_key_file.as_ref().and_then(|file| std::path::absolute(file).ok());
-        Ok(Self {
-            token_hashes,
-            read_token_hashes,
-            token_scope: config.api_token_scope,
-            certificate,
-            key_file,
-        })
+        Ok(Self { tokens, token_scope: config.api_token_scope, certificate, key_file })
     }
 
-    /// Checks that a request has a valid token if it needs one. Requests over the Unix socket never need a
-    /// token.
+    /// Checks that a request's token allows it, if it needs one, and returns what the request has shown. `need` is
+    /// that of its route.
     pub(super) fn authorize(
         &self,
         connection_kind: ConnectionKind,
-        method: &Method,
-        path: &str,
+        (method, path, need): (&Method, &str, Need),
         headers: &HeaderMap,
-    ) -> Result<(), Problem> {
-        let needs_token = match self.token_scope {
-            TokenScope::Writes => !method.is_safe(),
-            TokenScope::All => {
-                !(is_token_exempt(path) || method.is_safe() && CONSUL_STATUS_PATHS.contains(&path))
-            }
-            TokenScope::None => false,
-        };
-        if !self.has_tokens() || connection_kind == ConnectionKind::UnixSocket || !needs_token {
-            return Ok(());
+    ) -> Result<Credential, Problem> {
+        let credential = self.authenticate(connection_kind, headers);
+        if !method.is_safe() && !matches!(need, Need::RightOrPreview(_)) {
+            credential.check(need)?;
+        } else if self.token_scope == TokenScope::All
+            && !is_token_exempt(path)
+            && !CONSUL_STATUS_PATHS.contains(&path)
+        {
+            credential.check_known()?;
         }
-        let fix = "send one of the agent's API tokens in the header `Authorization: Bearer TOKEN`; on \
-             the command line, pass a token file with --api-token-file or TIDINGS_API_TOKEN_FILE";
-        let Some(token) = bearer_token(headers) else {
-            return Err(Problem::new(ProblemKind::MissingToken, "this agent requires an API token", fix));
-        };
-        let hash = digest(&SHA256, token.as_bytes());
-        let can_write = contains_hash(&self.token_hashes, &hash);
-        let can_read = contains_hash(&self.read_token_hashes, &hash);
-        if can_write || (can_read && method.is_safe()) {
-            Ok(())
-        } else if can_read {
-            let fix = "send a token from the agent's `api_token_file` instead";
-            Err(Problem::new(ProblemKind::ReadOnlyToken, "this API token can only read", fix))
-        } else {
-            Err(Problem::new(ProblemKind::InvalidToken, "the API token is not valid for this agent", fix))
+        Ok(credential)
+    }
+
+    fn authenticate(&self, connection_kind: ConnectionKind, headers: &HeaderMap) -> Credential {
+        if !self.has_tokens()
+            || self.token_scope == TokenScope::None
+            || connection_kind == ConnectionKind::UnixSocket
+        {
+            return Credential::Trusted;
         }
+        let Some(secret) = bearer_token(headers) else { return Credential::Missing };
+        let hash = digest(&SHA256, secret.as_bytes());
+        // All tokens are compared, so that the timing does not reveal which one matched.
+        let matching = Vec::from_iter(self.tokens.iter().filter(|token| contains_hash(&token.hashes, &hash)));
+        matching.first().map_or(Credential::Invalid, |token| Credential::Token(Arc::clone(token)))
     }
 
     pub(super) fn has_tokens(&self) -> bool {
-        !self.token_hashes.is_empty() || !self.read_token_hashes.is_empty()
+        !self.tokens.is_empty()
     }
 
     /// Returns the TLS configuration for new connections, or `None` if the agent serves plain HTTP.
@@ -139,18 +123,14 @@ impl AccessControl {
 
     /// Returns the names of the settings whose file contents differ from those in `previous`.
     pub(crate) fn changed_settings(&self, previous: &Self) -> Vec<&'static str> {
-        let differ = |hashes: &[Digest], others: &[Digest]| {
-            hashes.iter().map(Digest::as_ref).ne(others.iter().map(Digest::as_ref))
+        let hashes = |access: &Self, setting| {
+            let tokens = access.tokens.iter().filter(|token| token.setting == setting);
+            Vec::from_iter(tokens.flat_map(|token| &token.hashes).map(|hash| hash.as_ref().to_vec()))
         };
         let certificate_chain =
             |access: &Self| access.certificate.as_ref().map(|(_, identity)| identity.chain.clone());
-        let mut changed = Vec::new();
-        if differ(&self.token_hashes, &previous.token_hashes) {
-            changed.push("api_token_file");
-        }
-        if differ(&self.read_token_hashes, &previous.read_token_hashes) {
-            changed.push("api_read_token_file");
-        }
+        let mut changed = vec!["api_token_file", "api_read_token_file", "token"];
+        changed.retain(|setting| hashes(self, *setting) != hashes(previous, *setting));
         if certificate_chain(self) != certificate_chain(previous) {
             changed.push("api_cert");
         }
@@ -170,9 +150,32 @@ impl AccessControl {
     }
 }
 
-fn load_token_hashes(file: Option<&Path>) -> Result<Vec<Digest>, CliError> {
-    let tokens = file.map(bearer_tokens::read_token_file).transpose()?.unwrap_or_default();
-    Ok(tokens.iter().map(|token| digest(&SHA256, token.secret().as_bytes())).collect())
+fn load_tokens(config: &AgentConfig) -> Result<Vec<Arc<Token>>, CliError> {
+    let mut tokens = Vec::<Arc<Token>>::new();
+    let mut load = |name: &str, setting, file: &Path, rights: Option<Vec<Right>>| {
+        let secrets = bearer_tokens::read_token_file(file)?;
+        warn_if_readable_by_others(file);
+        let hashes = Vec::from_iter(secrets.iter().map(|token| digest(&SHA256, token.secret().as_bytes())));
+        if let Some(other) =
+            tokens.iter().find(|other| hashes.iter().any(|hash| contains_hash(&other.hashes, hash)))
+        {
+            let message =
+                format!("a token of {name} is also one of {}, so its rights are unclear", other.name);
+            return Err(CliError::new(ExitKind::Usage, message, "put a different token into each file"));
+        }
+        tokens.push(Arc::new(Token { name: name.to_owned(), setting, hashes, rights }));
+        Ok(())
+    };
+    for (setting, file, rights) in [
+        ("api_token_file", &config.api_token_file, None),
+        ("api_read_token_file", &config.api_read_token_file, Some(Vec::new())),
+    ] {
+        file.as_deref().map_or(Ok(()), |file| load(setting, setting, file, rights))?;
+    }
+    for token in &config.named_tokens {
+        load(&token.name, "token", &token.file, Some(token.rights.clone()))?;
+    }
+    Ok(tokens)
 }
 
 /// Compares in constant time, and with all hashes, so that the timing does not reveal which one matched.
@@ -209,19 +212,15 @@ fn warn_if_readable_by_others(file: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::problem_details::ProblemKind;
 
     const OLD_TOKEN: &str = "the token of old";
     const NEW_TOKEN: &str = "the token of new";
 
     fn access_with_scope(token_scope: TokenScope) -> AccessControl {
-        let token_hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
-        AccessControl {
-            token_hashes,
-            read_token_hashes: Vec::new(),
-            token_scope,
-            certificate: None,
-            key_file: None,
-        }
+        let hashes = [NEW_TOKEN, OLD_TOKEN].map(|token| digest(&SHA256, token.as_bytes())).to_vec();
+        let token = Token { name: "full".to_owned(), setting: "api_token_file", hashes, rights: None };
+        AccessControl { tokens: vec![Arc::new(token)], token_scope, certificate: None, key_file: None }
     }
 
     fn rejection_kind(
@@ -235,7 +234,10 @@ mod tests {
             .map(|header_value| (header::AUTHORIZATION, header_value.parse().expect("a header")))
             .into_iter()
             .collect();
-        access.authorize(connection_kind, method, path, &headers).err().map(|problem| problem.kind())
+        access
+            .authorize(connection_kind, (method, path, Need::FullToken), &headers)
+            .err()
+            .map(|problem| problem.kind())
     }
 
     #[test]
@@ -285,7 +287,7 @@ mod tests {
                 "{path}"
             );
         }
-        let without_tokens = AccessControl { token_hashes: Vec::new(), ..access_with_scope(TokenScope::All) };
+        let without_tokens = AccessControl { tokens: Vec::new(), ..access_with_scope(TokenScope::All) };
         assert_eq!(
             rejection_kind(
                 &without_tokens,

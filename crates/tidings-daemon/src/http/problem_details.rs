@@ -53,6 +53,8 @@ pub enum ProblemKind {
     InvalidToken,
     /// The request changes something, but its token is one of those that can only read.
     ReadOnlyToken,
+    /// The request changes something that its token may not write.
+    MissingRight,
     /// The request changes the encryption keys of an agent without tokens, and shows none of the current keys.
     MissingKey,
     /// No route has this path.
@@ -152,6 +154,7 @@ impl ProblemKind {
             Self::MissingToken => (StatusCode::UNAUTHORIZED, "no-token", "API token required"),
             Self::InvalidToken => (StatusCode::UNAUTHORIZED, "wrong-token", "Invalid API token"),
             Self::ReadOnlyToken => (StatusCode::FORBIDDEN, "read-only-token", "Read-only API token"),
+            Self::MissingRight => (StatusCode::FORBIDDEN, "missing-right", "The API token lacks a right"),
             Self::MissingKey => (StatusCode::FORBIDDEN, "no-current-key", "Current encryption key required"),
             Self::NoSuchRoute => (StatusCode::NOT_FOUND, "no-such-route", "No such route"),
             Self::MethodNotAllowed => {

@@ -8,6 +8,7 @@ pub(super) mod connection_limit;
 #[cfg(feature = "consul")]
 pub(crate) mod consul;
 pub(super) mod listeners;
+pub(crate) mod metrics;
 mod request_limits;
 mod stall_timeouts;
 pub(super) mod startup_gate;
@@ -108,7 +109,6 @@ impl ConnectionTracker {
     }
 
     /// Creates a tracker for another port, which shares this tracker's connection limit and memory budget.
-    #[cfg(feature = "consul")]
     pub(crate) fn with_shared_limits(&self) -> Self {
         let limits = self.limits.clone();
         Self { graceful_shutdown: GracefulShutdown::new(), shutdown_sender: watch::Sender::new(()), limits }

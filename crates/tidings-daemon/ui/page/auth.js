@@ -16,17 +16,20 @@ import { ApiError, apiFetch, isUnauthorised, isWellFormedToken, tokenStore } fro
 
 const TOKEN_REQUIRED = "This agent requires an API token.";
 const TOKEN_REJECTED = "The agent rejected this API token.";
-const TOKEN_READ_ONLY = "This API token can only read. Enter one that can write.";
+const REFUSALS = new Map([
+  ["read-only-token", "This API token can only read. Enter one that can write."],
+  ["missing-right", "This API token may not make this change. Enter one that may."],
+]);
 const TOKEN_MALFORMED = "This is not an API token. Copy it again, without spaces, curly quotes or other non-ASCII characters.";
 
 /**
  * Prompts the user for the agent's API token. Resolves to `true` once a token is stored, or to `false` if the user cancels.
  * @param {App} app
- * @param {{takesFocus: boolean, isReadOnly?: boolean}} options
+ * @param {{takesFocus: boolean, refusal?: string}} options `refusal` says why the current token does not suffice
  * @returns {Promise<boolean>}
  */
-export function promptForToken(app, { takesFocus, isReadOnly = false }) {
-  const message = isReadOnly ? TOKEN_READ_ONLY : tokenStore.get() ? TOKEN_REJECTED : TOKEN_REQUIRED;
+export function promptForToken(app, { takesFocus, refusal }) {
+  const message = refusal ?? (tokenStore.get() ? TOKEN_REJECTED : TOKEN_REQUIRED);
   const prompt = (app.tokenPrompt ??= { message, text: "", takesFocus, waiters: [] });
   prompt.takesFocus ||= takesFocus;
   app.redraw();
@@ -85,9 +88,9 @@ export async function withToken(app, operation) {
     try {
       return await operation();
     } catch (error) {
-      const isReadOnly = error instanceof ApiError && error.kind === "read-only-token";
-      if (!isReadOnly && !isUnauthorised(error)) throw error;
-      if (!(await promptForToken(app, { takesFocus: true, isReadOnly })))
+      const refusal = error instanceof ApiError ? REFUSALS.get(error.kind) : undefined;
+      if (!refusal && !isUnauthorised(error)) throw error;
+      if (!(await promptForToken(app, { takesFocus: true, refusal })))
         throw new Error("Nothing was changed, because that needs an API token that can write", { cause: error });
     }
   }

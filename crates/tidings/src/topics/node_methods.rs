@@ -2,9 +2,10 @@
 //!
 //! `Subscription` delivers the messages, and `cluster_queries` collects the answers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidings_core::{PublisherSummary, Topic, Value};
+use tidings_core::{NodeName, PublisherSummary, Topic, Value};
 
 use crate::error::Error;
 use crate::node::Node;
@@ -170,13 +171,23 @@ impl Node {
         question: impl Into<Value>,
         timeout: Duration,
     ) -> Result<Answers, Error> {
-        let topic = Topic::new(topic.as_ref())?;
-        let replies = self.start_query(topic, question.into(), timeout).await?;
+        Ok(self.query_with_responders(topic.as_ref(), question.into(), timeout).await?.0)
+    }
+
+    /// Like [`query`](Self::query), but also returns the nodes that have responded, even without a subscriber.
+    pub(crate) async fn query_with_responders(
+        &self,
+        topic: &str,
+        question: Value,
+        timeout: Duration,
+    ) -> Result<(Answers, BTreeSet<NodeName>), Error> {
+        let replies = self.start_query(Topic::new(topic)?, question, timeout).await?;
         let (answers, responders) = replies.collect_answers().await;
-        let silent = self
-            .inspect_state(move |view| cluster_queries::silent_nodes(view.core, view.now, &responders))
-            .await?;
-        Ok(Answers { silent, ..answers })
+        self.inspect_state(move |view| {
+            let silent = cluster_queries::silent_nodes(view.core, view.now, &responders);
+            (Answers { silent, ..answers }, responders)
+        })
+        .await
     }
 
     /// Answers the query with this [id](crate::topics::Query::id), for callers that no longer have the

@@ -185,6 +185,7 @@ fn exercise_key_routes(client: &mut OpenApiValidatingClient, ann: &Agent) {
         br#"{"keys": [{"key": "a/b", "value": ""}]}"#,
     );
     client.request(ann, 200, "GET /v1/shared?prefix=a", b"");
+    client.request(ann, 200, "GET /v1/spread?prefix=a", b"");
     client.request(ann, 200, "GET /v1/shared?separator=/&limit=2", b"");
     client.request(ann, 200, "DELETE /v1/shared?prefix=b/", b"");
     client.request(ann, 200, "DELETE /v1/shared/a%2Fb", b"");

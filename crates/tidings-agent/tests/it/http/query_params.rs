@@ -47,6 +47,7 @@ const ROUTES: &str = "
     GET /v1/shared | prefix index wait limit search separator start | FILTERS after
     POST /v1/shared | wait dry_run prune restore stale | ALL
     DELETE /v1/shared | wait prefix | ALL
+    GET /v1/spread | prefix | FILTERS cas after flags index amount limit unknown
     GET /v1/shared/{key} | after wait raw | node owner key prefix recurse index
     PUT /v1/shared/{key} | wait flags | ALL
     DELETE /v1/shared/{key} | wait | ALL

@@ -5,6 +5,7 @@ mod hints;
 pub(crate) mod import;
 mod listing;
 mod lost_store;
+mod repository;
 
 use serde_json::json;
 use tempfile::TempDir;

@@ -40,6 +40,9 @@ impl Cluster {
                 cluster.install(name.expect("the first comment names the file"), &example.text);
             }
         }
+        cluster.run_everywhere(&cluster.documented("(umask"));
+        cluster.run_everywhere(&cluster.documented("export TIDINGS_API_TOKEN_FILE"));
+        cluster.run_everywhere("admin() { tidings \"$@\" --api-token-file ~/admin.token; }");
         cluster.run_everywhere(setup);
         for machine in MACHINE_NAMES {
             cluster.start_agent(machine);
@@ -203,7 +206,8 @@ fn start_behind_traefik(test_name: &str) -> Cluster {
         if [ -e web.pid ]; then kill $(cat web.pid); while curl -s 127.0.0.1:8080; do :; done; sleep 1; fi
         mkdir -p site; touch site/health; echo $VERSION >site/version
         python3 -m http.server --directory site 8080 >web.log 2>&1 & echo $! >web.pid";
-    let mut cluster = Cluster::start_after(test_name, "export TIDINGS_CONSUL=127.0.0.1:8501");
+    let mut cluster =
+        Cluster::start_after(test_name, "export TIDINGS_CONSUL=127.0.0.1:8501 TIDINGS_API_TOKEN_FOR=writes");
     cluster.install("deploy-web", DEPLOY);
     cluster.run_everywhere("VERSION=0 ./deploy-web; until curl 127.0.0.1:8080; do :; done");
     cluster.run_everywhere(&cluster.documented("tidings service register web"));
@@ -238,10 +242,7 @@ fn real_consul_client_traefik_fails_no_request_in_three_rolling_upgrades() {
 #[ignore = "needs root and traefik"]
 fn real_consul_client_traefik_keeps_its_routes_when_its_agent_begins_to_require_a_token() {
     let mut cluster = start_behind_traefik("token");
-    cluster.run(
-        "api-1",
-        &format!("{KILL_AGENT}; openssl rand -hex 32 >token; export TIDINGS_API_TOKEN_FILE=token"),
-    );
+    cluster.run("api-1", &format!("{KILL_AGENT}; unset TIDINGS_API_TOKEN_FOR"));
     cluster.start_agent("api-1");
     cluster.run("api-1", "until [ $(grep -c 403 traefik.log) -ge 3 ]; do sleep 0.1; done");
     assert_eq!(cluster.run("api-1", "curl -fsSH 'Host: web' 'api-1:8000/version?[1-9]' | sort -u"), "0");
@@ -269,9 +270,9 @@ fn haproxy_answers_503_once_the_last_instance_has_gone() {
     let mut cluster = start_behind_haproxy("last", &["api-2"]);
     let restart_server = format!("kill $server; wait $server; {START_SERVER}");
     for (withdrawal, recovery) in [
-        ("tidings maintenance on", "tidings maintenance off"),
+        ("admin maintenance on", "admin maintenance off"),
         ("tidings service drain web", &restart_server),
-        ("tidings leave; wait $agent", &cluster.documented("tidings agent")),
+        ("admin leave; wait $agent", &cluster.documented("tidings agent")),
     ] {
         let started_at = Instant::now();
         cluster.run("api-2", withdrawal);
@@ -295,7 +296,7 @@ fn haproxy_keeps_its_servers_while_its_agent_has_no_answer() {
         CUT_OFF.replace("priority 0;", "priority 0; tcp sport 8080 accept; tcp dport 8080 accept;");
     let mut cluster = start_behind_haproxy("keep", &["api-2", "api-3"]);
     cluster.run("api-1", &format!("({REQUESTS}) >during 2>&1 & client=$!"));
-    cluster.run("api-1", "tidings restart && tidings wait --ready && tidings restart");
+    cluster.run("api-1", "admin restart && tidings wait --ready && admin restart");
     assert_eq!(cluster.run("api-1", "wait $client; cat during"), BOTH, "restarting");
 
     cluster.run("api-1", &format!("{drop_gossip}; ({REQUESTS}) >during 2>&1 & client=$!"));
@@ -312,7 +313,7 @@ fn haproxy_keeps_its_servers_while_its_agent_has_no_answer() {
     assert_eq!(cluster.run("api-1", REQUESTS), BOTH, "starting");
 
     cluster.run("api-1", &format!("{RECONNECT}; tidings wait --at-least 3"));
-    cluster.run("api-3", "tidings maintenance on");
+    cluster.run("api-3", "admin maintenance on");
     cluster.wait_for_output("api-1", "curl -fsS 'api-1:8000/health?[1-4]' | sort -u", "api-2");
 }
 
@@ -344,7 +345,7 @@ while not os.path.exists('stop'):
     }
 
     // HAProxy starts with a server that its agent will never mention.
-    cluster.run("api-3", "tidings maintenance on");
+    cluster.run("api-3", "admin maintenance on");
     cluster.reload_haproxy();
     assert_eq!(cluster.run("api-1", SERVERS), "api-2\napi-3");
     cluster.start_agent("api-1");
@@ -353,7 +354,7 @@ while not os.path.exists('stop'):
     cluster.reload_haproxy();
     cluster.run("api-2", "tidings service drain web");
     cluster.wait_for_output("api-1", HAPROXY_STATUS, "503");
-    cluster.run("api-3", "tidings maintenance off");
+    cluster.run("api-3", "admin maintenance off");
     cluster.wait_for_output("api-1", SERVERS, "api-3");
 }
 
@@ -461,7 +462,7 @@ fn routed_jobs_each_run_once_beside_members_that_run_no_jobs() {
     cluster.assert_fails("api-2", "./by-route.sh nightly 3 true", "the route is uncertain");
 
     cluster.run("api-1", RECONNECT);
-    cluster.run_everywhere("tidings maintenance on");
+    cluster.run_everywhere("admin maintenance on");
     cluster.wait_for_output("api-2", "tidings services nightly --live -o json", "[]");
     cluster.assert_fails("api-2", &job, "the route is uncertain");
 }

@@ -35,7 +35,10 @@ fn write_route(
     first_routes: &mut HashMap<String, String>,
 ) {
     writeln!(page, "\n### `{route}`\n\n{}.", one_line(&operation["summary"])).unwrap();
-    let mut items = Vec::new();
+    let mut items = Vec::from_iter(operation["x-right"].as_str().map(|right| match right {
+        "full" => "Needs the full token.".to_owned(),
+        _ => format!("Needs the right `{right}`."),
+    }));
     let mut names_by_first_route = BTreeMap::<_, Vec<_>>::new();
     let parameters = operation["parameters"].as_array().into_iter().flatten();
     for parameter in parameters.filter(|parameter| parameter["in"] != "path") {

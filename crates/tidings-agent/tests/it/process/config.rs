@@ -121,6 +121,7 @@ fn flags_environment_and_file_each_support_every_setting() {
         ("zone", "rack-7"),
         ("weight", "3"),
         ("dns", "127.0.0.1:5"),
+        ("metrics", "127.0.0.1:7"),
         ("cassandra_seed", "db:7000"),
         ("cassandra_cluster", "orders"),
         ("cassandra_partitioner", "RandomPartitioner"),
@@ -171,8 +172,8 @@ fn flags_environment_and_file_each_support_every_setting() {
             assert!(output.stderr.starts_with("error: the token file"), "{}", output.stderr);
             let lines = output.stdout.lines().skip(1);
             let rows = lines.map(|line| line.split_whitespace().take(3).collect::<Vec<_>>());
-            // Services can be defined only in the file.
-            let rows: Vec<_> = rows.filter(|row| row[0] != "service").collect();
+            // Services and named tokens can be defined only in the file.
+            let rows: Vec<_> = rows.filter(|row| !["service", "token"].contains(&row[0])).collect();
             let expected_row = |(key, value)| {
                 if key == omitted_key { vec![key, "-", "default"] } else { vec![key, value, layer] }
             };
@@ -229,6 +230,7 @@ fn config_table_shows_the_origin_of_each_value() {
         api_host                    -                   default
         api_token_file              -                   default
         api_read_token_file         -                   default
+        token                       -                   default
         api_token_for               all                 default
         api_cert                    -                   default
         api_key                     -                   default
@@ -242,6 +244,7 @@ fn config_table_shows_the_origin_of_each_value() {
         zone                        -                   default
         weight                      1                   default
         dns                         off                 default
+        metrics                     off                 default
         service                     -                   default
         cassandra_seed              -                   default
         cassandra_cluster           Test Cluster        default

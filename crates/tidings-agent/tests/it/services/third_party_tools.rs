@@ -158,9 +158,11 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
     let path_of = |name: &str| dir.path().join(name).display().to_string();
     let key_path = path_of("keys");
     fs::write(&key_path, run_tidings(&["keyring", "generate"]).stdout).expect("the file is written");
-    let flags = ["--key-file", &key_path, "--api-read-token-file", &token_path];
-    let first_agent = Agent::start("api-1", &flags);
-    let peers = ["api-2", "api-3"].map(|name| Agent::start_with_seed(name, &first_agent, &flags));
+    let flags = ["--key-file", &key_path, "--api-read-token-file", &token_path, "--metrics"];
+    let targets = [(); 3].map(|()| reserve_address().to_string());
+    let first_agent = Agent::start("api-1", &[&flags[..], &[&targets[0]]].concat());
+    let _peers = [("api-2", &targets[1]), ("api-3", &targets[2])]
+        .map(|(name, target)| Agent::start_with_seed(name, &first_agent, &[&flags[..], &[target]].concat()));
     let web_server = RecordingServer::start_ok();
     let registrar = Agent::start_with_seed("api-4", &first_agent, &flags[..2]);
     registrar.run_cli_ok(&["service", "register", "web", "--address", &web_server.address.to_string()]);
@@ -180,9 +182,9 @@ fn prometheus_scrapes_agents_and_promtool_accepts_metrics_and_rules() {
     let config = fs::read_to_string(deploy_dir.join("prometheus.yaml"))
         .expect("the example exists")
         .replace("127.0.0.1:8435", &first_agent.api_endpoint)
-        .replace("10.0.0.1:8435", &first_agent.api_endpoint)
-        .replace("10.0.0.2:8435", &peers[0].api_endpoint)
-        .replace("10.0.0.3:8435", &peers[1].api_endpoint)
+        .replace("10.0.0.1:8437", &targets[0])
+        .replace("10.0.0.2:8437", &targets[1])
+        .replace("10.0.0.3:8437", &targets[2])
         .replace("15s", "1s");
     let path = path_of("prometheus.yaml");
     fs::write(&path, format!("global: {{scrape_interval: 1s}}\n{config}")).expect("the file is written");

@@ -1,8 +1,8 @@
 //! Reads the input of `tidings shared import`: an export of Tidings or Consul, or a saved map.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
-use std::num::NonZeroUsize;
 use std::path::Path;
 
 use tidings::internal::shared::{PackedKeys, read_saved_records};
@@ -13,28 +13,32 @@ use tidings_api::user_input::read_within;
 /// The size of a full store's export if JSON has to escape every byte.
 const MAX_FILE_BYTES: usize = 512 << 20;
 
-/// Returns the keys to import, and the number of those that are ignored because they are outside `pruned_prefix`.
-pub(super) fn read(
-    path: &Path,
-    pruned_prefix: Option<&str>,
-) -> Result<(PackedKeys, Option<NonZeroUsize>), CliError> {
-    let refuse = |reason: String, fix| {
-        CliError::new(ExitKind::Failed, format!("cannot import {}: {reason}", path.display()), fix)
-    };
+const INTO_FIX: &str = "to import a folder of files, or a .env, JSON, TOML or YAML file, add --into PREFIX";
+
+pub(super) fn read(path: &Path) -> Result<PackedKeys, CliError> {
     let unreadable = |error: io::Error| {
         let fix =
             "pass the output of `tidings shared export` or `consul kv export`, or a `shared-` directory";
-        refuse(error.to_string(), fix)
+        refuse(path, &error, format!("{fix}; {INTO_FIX}"))
     };
-    let invalid = |error: ImportError| refuse(error.to_string(), error.fix());
-    let mut keys = if path.is_dir() {
-        read_directory(path).map_err(unreadable)?
+    if path.is_dir() {
+        read_directory(path).map_err(unreadable)
     } else {
-        shared_import::parse(read_bytes(path).map_err(unreadable)?).map_err(invalid)?
-    };
-    let ignored =
-        pruned_prefix.map_or(Ok(None), |prefix| shared_import::restrict_to_prefix(&mut keys, prefix));
-    Ok((keys, ignored.map_err(invalid)?))
+        shared_import::parse(read_bytes(path).map_err(unreadable)?).map_err(|error| invalid(path, &error))
+    }
+}
+
+pub(super) fn invalid(path: &Path, error: &ImportError) -> CliError {
+    let is_no_export = matches!(error, ImportError::Malformed(_));
+    refuse(
+        path,
+        error,
+        if is_no_export { format!("{INTO_FIX}; otherwise {}", error.fix()) } else { error.fix().to_owned() },
+    )
+}
+
+fn refuse(path: &Path, reason: &dyn Display, fix: String) -> CliError {
+    CliError::new(ExitKind::Failed, format!("cannot import {}: {reason}", path.display()), fix)
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {

@@ -8,6 +8,8 @@ use crate::types::shared::record::SharedRecord;
 use crate::types::time::WallClock;
 
 const MAX_CHANGES: usize = 2_048;
+/// The number of names that all changes list together.
+const MAX_NAMES: usize = 16_384;
 
 /// The latest changes of the shared keys that a node has seen since it started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,7 +17,7 @@ const MAX_CHANGES: usize = 2_048;
 pub struct SharedHistory {
     /// The changes, oldest first.
     pub changes: Vec<SharedChange>,
-    /// The time of the latest change that was dropped to make room.
+    /// The time up to which changes are missing, because they preceded the start, or were dropped to make room.
     pub last_dropped_at: Option<WallClock>,
 }
 
@@ -40,13 +42,25 @@ pub(super) struct History {
     /// The changes of each millisecond.
     changes: BTreeMap<WallClock, Vec<SharedChange>>,
     len: usize,
+    name_count: usize,
     started_at: WallClock,
     last_dropped_at: Option<WallClock>,
+}
+
+impl SharedChange {
+    fn name_count(&self) -> usize {
+        self.set.names.len() + self.deleted.names.len()
+    }
 }
 
 impl History {
     pub(super) fn new(started_at: WallClock) -> Self {
         Self { started_at, ..Self::default() }
+    }
+
+    /// Records that keys were written before the start.
+    pub(super) fn note_earlier_writes(&mut self) {
+        self.last_dropped_at.get_or_insert(WallClock(self.started_at.0.saturating_sub(1)));
     }
 
     /// Records that `entry` has changed a key by replacing `previous`.
@@ -63,7 +77,7 @@ impl History {
         let at = record.map_or(WallClock(entry.stamp()), SharedRecord::written_at).min(arrived_at);
         // Of an earlier request, this node may see only a part.
         if at < self.started_at || Some(at) <= self.last_dropped_at {
-            return;
+            return self.note_earlier_writes();
         }
         let writer = record.map(SharedRecord::writer);
         let changes = self.changes.entry(at).or_default();
@@ -81,11 +95,14 @@ impl History {
                 changes.len() - 1
             });
         let change = &mut changes[index];
+        self.name_count -= change.name_count();
         if entry.live_record().is_some() { &mut change.set } else { &mut change.deleted }.add(name);
-        if self.len > MAX_CHANGES
+        self.name_count += change.name_count();
+        if (self.len > MAX_CHANGES || self.name_count > MAX_NAMES)
             && let Some((at, dropped)) = self.changes.pop_first()
         {
             self.len -= dropped.len();
+            self.name_count -= dropped.iter().map(SharedChange::name_count).sum::<usize>();
             self.last_dropped_at = Some(at);
         }
     }
@@ -159,9 +176,20 @@ mod tests {
         let changes = history.snapshot().changes;
         let origins = changes.iter().map(|change| (change.at.0, change.writer.as_deref()));
         assert!(origins.eq([(5, Some("ann")), (6, None), (10_000, Some("bob"))]), "{changes:?}");
-        let names = ["a/0", "a/è3", "a/é1", "a/é2", "a/é5"].map(str::to_owned).into();
+        let names = ["a/0", "a/è3", "a/é1", "a/é2", "a/é5", "a/é9"].map(str::to_owned).into();
         assert_eq!(changes[0].deleted, KeySummary { count: 6, names, prefix: "a/".to_owned() });
         assert_eq!((changes[2].set.count, changes[2].set.prefix.as_str()), (3, "a/"));
+    }
+
+    #[test]
+    fn large_pushes_list_a_hundred_names_within_a_total_bound() {
+        let mut history = History::default();
+        for (at, number) in (1..=200).flat_map(|at| (0..101).map(move |number| (at, number))) {
+            write(&mut history, &format!("a/{number}"), Some(b""), "ann", at);
+        }
+        let SharedHistory { changes, last_dropped_at } = history.snapshot();
+        assert!(changes.iter().all(|change| (change.set.count, change.set.names.len()) == (101, 100)));
+        assert_eq!((changes.len(), last_dropped_at), (163, Some(WallClock(37))));
     }
 
     #[test]

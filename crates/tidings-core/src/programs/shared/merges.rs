@@ -101,8 +101,12 @@ impl Merge {
 }
 
 impl Merges {
-    pub(super) fn new(now: WallClock) -> Self {
-        Self { history: History::new(now), ..Self::default() }
+    pub(super) fn new(now: WallClock, loaded: &SharedStore) -> Self {
+        let mut history = History::new(now);
+        if !loaded.is_empty() {
+            history.note_earlier_writes();
+        }
+        Self { history, ..Self::default() }
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -1,14 +1,14 @@
 //! A short description of any number of keys, for logs and timelines.
 
 /// The number of names that a summary lists.
-const MAX_NAMES: usize = 5;
+const MAX_NAMES: usize = 100;
 
-/// Some shared keys: their number, the first few names, and their common prefix.
+/// Some shared keys: their number, the first names, and their common prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeySummary {
     /// The number of keys.
     pub count: usize,
-    /// Up to five names, which come first in sorted order.
+    /// Up to a hundred names, which come first in sorted order.
     pub names: Vec<String>,
     /// The longest text with which all names begin.
     pub prefix: String,

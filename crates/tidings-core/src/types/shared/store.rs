@@ -178,6 +178,13 @@ impl SharedStore {
         self.by_name.summary(prefix).key_count
     }
 
+    /// Returns a number that is the same in all stores that have the same writes of the keys under `prefix`.
+    #[must_use]
+    pub fn prefix_digest(&self, prefix: &str) -> u64 {
+        let keys = self.records(prefix).filter(|record| !record.is_deleted());
+        keys.map(SharedRecord::content_checksum).fold(0, u64::wrapping_add)
+    }
+
     /// Returns the [stamp](SharedRecord::stamp) of the last write or deletion of the key `name`.
     #[must_use]
     pub fn stamp(&self, name: &str) -> Option<u64> {

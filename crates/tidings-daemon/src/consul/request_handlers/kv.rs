@@ -15,7 +15,7 @@ use crate::http::server::consul::plain_text_error_response;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING, is_large_listing,
 };
-use crate::http::state::shared_write_log::ClientAddress;
+use crate::http::state::shared_write_log::Writer;
 
 /// The scope whose index an empty answer has, and whose changes wake a query that got one. Spring waits on its folders
 /// in turn, most of which are empty, and relies on any write ending those waits, as it does in Consul.
@@ -24,7 +24,7 @@ const WHOLE_STORE: SharedScope = SharedScope::Prefix(String::new());
 impl ConsulApi {
     pub(super) async fn handle_kv_request(
         &self,
-        client: ClientAddress,
+        client: Writer,
         method: &Method,
         uri: &Uri,
         request: &KvRequest,
@@ -152,7 +152,7 @@ impl ConsulApi {
 
     async fn write_kv(
         &self,
-        client: ClientAddress,
+        client: Writer,
         request: &KvRequest,
         value: Option<&[u8]>,
     ) -> Result<Response, Problem> {

@@ -22,11 +22,12 @@ use tidings_services::spread_model::SpreadModel;
 
 use crate::http::extractors::etag_preconditions::Preconditions;
 use crate::http::extractors::{decode_path_suffix, parse_query};
-use crate::http::handlers::kv::write::optional_duration_serde;
+use crate::http::handlers::kv::write::{check_owned_key, optional_duration_serde};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::request_body::read_body;
 use crate::http::state::AppState;
 use crate::http::state::propagation_settings::GossipTiming;
+use crate::http::state::shared_write_log::Writer;
 
 /// The default time to wait for other nodes to report that they have received the traced write. Usually all
 /// nodes have reported after little more than a second.
@@ -61,6 +62,7 @@ pub(crate) struct TraceParams {
 /// the other nodes.
 pub(crate) async fn trace_write_propagation(
     State(state): State<Arc<AppState>>,
+    writer: Writer,
     headers: HeaderMap,
     uri: Uri,
     body: Body,
@@ -75,6 +77,7 @@ pub(crate) async fn trace_write_propagation(
         ));
     }
     let key_text = decode_path_suffix(uri.path(), "/v1/trace/")?;
+    check_owned_key(&writer, &key_text)?;
     let key = Key::new(&key_text).map_err(|error| tidings::Error::from(WriteError::Key(error)))?;
     let body = read_body(body).await?;
     let request = if params.again {

@@ -3,6 +3,7 @@
 mod hints;
 pub(crate) mod import;
 pub(crate) mod listing;
+pub(crate) mod spread;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::http::state::AppState;
 use crate::http::state::shared_access::{
     Confirmation, DEFAULT_CONFIRMATION_WAIT, SharedRead, UNCONFIRMED_WARNING,
 };
-use crate::http::state::shared_write_log::ClientAddress;
+use crate::http::state::shared_write_log::Writer;
 use hints::{NEVER_WRITTEN, NOTHING_DELETED};
 
 const DEFAULT_STAMP_WAIT: Duration = Duration::from_secs(10);
@@ -122,7 +123,7 @@ pub(crate) async fn get_shared_key(
 
 pub(crate) async fn put_shared_key(
     State(state): State<Arc<AppState>>,
-    client: ClientAddress,
+    client: Writer,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -145,7 +146,7 @@ pub(crate) async fn put_shared_key(
 
 pub(crate) async fn delete_shared_key(
     State(state): State<Arc<AppState>>,
-    client: ClientAddress,
+    client: Writer,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -159,7 +160,7 @@ pub(crate) async fn delete_shared_key(
 
 pub(crate) async fn delete_shared_prefix(
     State(state): State<Arc<AppState>>,
-    client: ClientAddress,
+    client: Writer,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {

@@ -12,7 +12,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, Version, header};
 use axum::middleware::Next;
@@ -23,6 +23,7 @@ use crate::http::access_control::exempt_paths::is_monitoring_path;
 use crate::http::handlers::fallback::https_required_problem;
 use crate::http::middleware::revocation::run_while_authorized;
 use crate::http::problem_details::{Problem, ProblemKind};
+use crate::http::routes::table::need_of;
 use crate::http::state::AppState;
 
 /// The response header that names the responding node, which a client behind a load balancer cannot otherwise
@@ -43,7 +44,9 @@ pub(crate) async fn authorize_request(
         let is_plain_http =
             matches!(connection_kind, ConnectionKind::PlaintextLoopback | ConnectionKind::PlaintextRemote);
         let plain_http_refusal = is_plain_http.then_some(https_required_problem as fn() -> Problem);
-        run_while_authorized(&state, connection_kind, plain_http_refusal, request, next).await
+        let need =
+            need_of(request.method(), request.extensions().get::<MatchedPath>().map(MatchedPath::as_str));
+        run_while_authorized(&state, connection_kind, plain_http_refusal, need, request, next).await
     };
     let mut response = result.await.into_response();
     let headers = response.headers_mut();

@@ -14,11 +14,12 @@ use axum::response::Response;
 use futures_util::StreamExt as _;
 use tokio::sync::watch;
 
+use crate::http::access_control::credential::{Credential, Need};
 use crate::http::access_control::{AccessControl, ConnectionKind};
 use crate::http::problem_details::Problem;
 use crate::http::state::AppState;
 
-/// Passes `request` to its handler if it is authorised. A read that loses its authorisation fails if it is still
+/// Passes `request` to its handler, with its [`Credential`], if that meets `need`. A read that loses its authorisation fails if it is still
 /// waiting, and ends if it is streaming.
 ///
 /// `plain_http_refusal` is the error for a connection that the port does not accept while it serves HTTPS.
@@ -26,18 +27,21 @@ pub(crate) async fn run_while_authorized(
     state: &AppState,
     connection_kind: ConnectionKind,
     plain_http_refusal: Option<fn() -> Problem>,
-    request: Request,
+    need: Need,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let attempt = AccessAttempt {
         connection_kind,
         plain_http_refusal,
+        need,
         method: request.method().clone(),
         path: request.uri().path().to_owned(),
         credentials: copy_credentials(request.headers()),
     };
     let mut access = state.watch_access_control();
-    attempt.authorize(&access.borrow_and_update())?;
+    let credential = attempt.authorize(&access.borrow_and_update())?;
+    request.extensions_mut().insert(credential);
     if !request.method().is_safe() {
         return Ok(next.run(request).await);
     }
@@ -58,19 +62,20 @@ pub(crate) async fn run_while_authorized(
 struct AccessAttempt {
     connection_kind: ConnectionKind,
     plain_http_refusal: Option<fn() -> Problem>,
+    need: Need,
     method: Method,
     path: String,
     credentials: HeaderMap,
 }
 
 impl AccessAttempt {
-    fn authorize(&self, access: &AccessControl) -> Result<(), Problem> {
+    fn authorize(&self, access: &AccessControl) -> Result<Credential, Problem> {
         if let Some(refusal) = self.plain_http_refusal
             && access.tls_config().is_some()
         {
             return Err(refusal());
         }
-        access.authorize(self.connection_kind, &self.method, &self.path, &self.credentials)
+        access.authorize(self.connection_kind, (&self.method, &self.path, self.need), &self.credentials)
     }
 
     async fn wait_for_refusal(self, mut access: watch::Receiver<Arc<AccessControl>>) -> Problem {

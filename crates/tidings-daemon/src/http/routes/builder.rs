@@ -14,6 +14,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
+use crate::http::access_control::credential::Need;
 use crate::http::event_log::sse_frame::EVENT_STREAM_MEDIA_TYPE;
 use crate::http::problem_details::ProblemKind;
 use crate::http::request_body::limit_ignored_body;
@@ -29,6 +30,8 @@ pub(super) struct Route {
     /// The path template as OpenAPI shows it, with parameter names in braces.
     pub(super) path: &'static str,
     pub(super) summary: &'static str,
+    /// What a token must allow, unless the method is safe.
+    pub(super) need: Need,
     /// The schema of the struct whose fields are the query parameters, or `None` if the route has none.
     pub(super) query_schema: Option<SchemaFn>,
     /// The fields of `query_schema` that apply to this route. Empty if all apply.
@@ -85,6 +88,7 @@ pub(super) fn documentation_only_route(path: &'static str, summary: &'static str
         method: "get",
         path,
         summary,
+        need: Need::default(),
         query_schema: None,
         query_param_names: &[],
         scope: Scope::Local,
@@ -137,6 +141,11 @@ impl Route {
             }
         });
         Self { handler: self.handler.map(|handler| handler.route_layer(throttle)), ..self }
+    }
+
+    /// Lets other tokens than the full one use the route.
+    pub(super) fn needs(self, need: Need) -> Self {
+        Self { need, ..self }
     }
 
     /// Declares the fields of `T` as the route's query parameters.

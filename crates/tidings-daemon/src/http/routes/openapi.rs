@@ -99,6 +99,9 @@ impl OpenApiBuilder {
             "parameters": self.build_parameters(route),
             "responses": self.build_responses(route, needs_token),
         });
+        if route.method != "get" {
+            operation["x-right"] = json!(route.need.area().map_or("full", |area| area.as_str()));
+        }
         if !needs_token {
             operation["security"] = json!([]);
         }
@@ -219,6 +222,7 @@ fn can_return_problem(kind: ProblemKind, route: &Route, needs_token: bool) -> bo
         (ProblemKind::MissingToken, needs_token),
         (ProblemKind::InvalidToken, needs_token),
         (ProblemKind::ReadOnlyToken, route.method != "get"),
+        (ProblemKind::MissingRight, route.method != "get"),
     ];
     route.problem_kinds.contains(&kind) || common_problems.contains(&(kind, true))
 }

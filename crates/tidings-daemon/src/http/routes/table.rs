@@ -1,11 +1,12 @@
 //! The table of all HTTP routes, with each route's handler, parameters and responses.
 //!
 //! The router, the rules for query parameters and `/openapi.json` are generated from this table, so a new route
-//! only needs an entry here.
+//! only needs an entry here. A route that changes something needs the full token, unless it declares a lesser need.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
+use axum::http::Method;
 use axum::middleware::map_request;
 use tidings_api::bodies::agent_control::{JoinBody, JoinRequestBody, ReloadBody, RestartBody};
 use tidings_api::bodies::cluster_views::ClusterViewsBody;
@@ -16,7 +17,7 @@ use tidings_api::bodies::instance_drain::DrainResultBody;
 use tidings_api::bodies::node_maintenance::NodeMaintenanceBody;
 use tidings_api::bodies::shared_keys::{
     SharedImportBody, SharedImportResultBody, SharedKeyBody, SharedListBody, SharedPrefixDeletionBody,
-    SharedWriteBody,
+    SharedSpreadBody, SharedWriteBody,
 };
 use tidings_api::bodies::timeline::{NodeChangeBody, TimelineBody};
 use tidings_api::bodies::topics::{DeliveryBody, PublishReceiptBody, QueryResultBody, TopicBody};
@@ -26,6 +27,8 @@ use tidings_api::bodies::{
     LeaveResponseBody, MemberBody, NodeStateBody, RemovedNodeBody, StatusBody, WriteReceiptBody,
 };
 
+use crate::config::token_tables::Area;
+use crate::http::access_control::credential::Need;
 use crate::http::access_control::exempt_paths;
 use crate::http::event_log::filter::EventFilter;
 use crate::http::handlers::agent::{KeyFilter, OkBody, get_status, leave_cluster, list_keys, livez, readyz};
@@ -67,10 +70,29 @@ const MAX_CONCURRENT_NODE_LISTINGS: usize = 4;
 const MAX_CONCURRENT_JOINS: usize = 2;
 /// The maximum number of imports at a time, each of which may hold several times the size of the shared keys.
 const MAX_CONCURRENT_IMPORTS: usize = 16;
+/// The maximum number of queries about the shared keys at a time. A node can have only sixteen queries open.
+const MAX_CONCURRENT_SPREAD_QUERIES: usize = 4;
 /// The query parameters of a request that lists the instances of all services.
 const INSTANCE_FILTER_PARAMS: &[&str] = &["live", "health", "service", "id", "tag", "node", "zone", "wait"];
 /// The parameters with which other stores read many keys at once.
 const REFUSED_READ_PARAMS: &[&str] = &["keys", "prefix", "recurse", "recursive"];
+
+const SHARED: Need = Need::Right(Area::Shared);
+const KEYS: Need = Need::Right(Area::Keys);
+const COUNTERS: Need = Need::Right(Area::Counters);
+const MESSAGES: Need = Need::Right(Area::Messages);
+const SERVICES: Need = Need::Right(Area::Services);
+
+/// Returns what a request needs whose handler is mounted at `mount_path`.
+pub(crate) fn need_of(method: &Method, mount_path: Option<&str>) -> Need {
+    static ROUTES: LazyLock<Vec<Route>> =
+        LazyLock::new(|| all_routes().into_iter().filter(|route| route.need != Need::default()).collect());
+    let is_match = |route: &&Route| {
+        method.as_str().eq_ignore_ascii_case(route.method)
+            && mount_path.is_some_and(|path| route.axum_mount_paths.contains(&path))
+    };
+    ROUTES.iter().find(is_match).map(|route| route.need).unwrap_or_default()
+}
 
 /// Returns all routes except the web UI's assets.
 pub(super) fn all_routes() -> Vec<Route> {
@@ -209,6 +231,7 @@ fn kv_routes() -> Vec<Route> {
             "Sets a key on this node, and measures how long the update takes to reach each other node",
         )
         .mounted_at(&["/v1/trace/", "/v1/trace/{*key}"])
+        .needs(KEYS)
         .query_params::<propagation_trace::TraceParams>()
         .with_preconditions()
         .accepts_bytes()
@@ -235,6 +258,7 @@ fn kv_routes() -> Vec<Route> {
         .returns_bytes()
         .may_fail_with(&[InvalidKey, NoSuchNode, NoSuchKey, Overloaded, NodeLeaving]),
         put("/v1/kv/{owner}/{key}", write::put_key, "Sets a key's value to the request body")
+            .needs(KEYS)
             .mounted_at(&["/v1/kv/{*target}"])
             .query_params::<write::WriteParams>()
             .with_preconditions()
@@ -245,6 +269,7 @@ fn kv_routes() -> Vec<Route> {
             .may_fail_with(KEY_WRITE_PROBLEM_KINDS)
             .may_fail_with(REMOTE_KEY_WRITE_PROBLEM_KINDS),
         delete("/v1/kv/{owner}/{key}", write::delete_key, "Deletes a key")
+            .needs(KEYS)
             .mounted_at(&["/v1/kv/{*target}"])
             .query_params::<write::WriteParams>()
             .restrict_query_params(&["wait"])
@@ -273,6 +298,7 @@ fn shared_routes() -> Vec<Route> {
         route
             .mounted_at(KEY_PATHS)
             .query_params::<shared::SharedWriteParams>()
+            .needs(SHARED)
             .strict()
             .returns_json::<SharedWriteBody>()
             .may_be_unconfirmed()
@@ -295,6 +321,7 @@ fn shared_routes() -> Vec<Route> {
             "Sets several shared keys in one step, or none",
         )
         .query_params::<shared::import::SharedImportParams>()
+        .needs(Need::RightOrPreview(Area::Shared))
         .strict()
         .with_concurrency_limit(MAX_CONCURRENT_IMPORTS)
         .accepts_json::<SharedImportBody>()
@@ -307,10 +334,22 @@ fn shared_routes() -> Vec<Route> {
             "Deletes the shared keys under a prefix in one step",
         )
         .query_params::<shared::SharedPrefixDeletionParams>()
+        .needs(SHARED)
         .strict()
         .returns_json::<SharedPrefixDeletionBody>()
         .may_be_unconfirmed()
         .may_fail_with(&[WriteRefused, InsufficientStorage, SharedKeysUnknown, NodeLeaving]),
+        get(
+            "/v1/spread",
+            shared::spread::get_spread,
+            "Asks every live node whether it has the same shared keys under a prefix as this one",
+        )
+        .with_concurrency_limit(MAX_CONCURRENT_SPREAD_QUERIES)
+        .query_params::<shared::spread::SpreadParams>()
+        .scope(Scope::Cluster)
+        .strict()
+        .returns_json::<SharedSpreadBody>()
+        .may_fail_with(&[SharedKeysUnknown, RateLimited, InsufficientStorage, NodeLeaving]),
         get("/v1/shared/{key}", shared::get_shared_key, "Returns a shared key, with who wrote it and when")
             .mounted_at(KEY_PATHS)
             .query_params::<shared::SharedReadParams>()
@@ -333,6 +372,7 @@ fn counter_routes() -> Vec<Route> {
             "Adds to an expiring counter, and returns its new value",
         )
         .query_params::<counters::IncrementParams>()
+        .needs(COUNTERS)
         .returns_json::<CounterBody>()
         .may_fail_with(&[OverLimit]),
         get(
@@ -343,6 +383,7 @@ fn counter_routes() -> Vec<Route> {
         .refuses_params(&["keys", "prefix", "raw", "recurse", "recursive", "ttl", "wait"])
         .returns_json::<CounterBody>(),
         delete("/v1/counters/{key}", counters::clear_counter, "Sets a counter to zero on all nodes")
+            .needs(COUNTERS)
             .returns_json::<ClearedCounterBody>()
             .may_be_unconfirmed(),
     ];
@@ -372,6 +413,7 @@ fn topic_routes() -> Vec<Route> {
         .returns_events::<DeliveryBody>()
         .may_fail_with(&[Overloaded]),
         post("/v1/topics/{topic}", topics::publish, "Publishes the request body as a message on a topic")
+            .needs(MESSAGES)
             .accepts_bytes()
             .refuses_params(&["service", "tag", "zone"])
             .returns_json::<PublishReceiptBody>()
@@ -382,6 +424,7 @@ fn topic_routes() -> Vec<Route> {
             "Sends the request body as a query to a topic's subscribers, and collects their replies",
         )
         .query_params::<topics::TopicQueryParams>()
+        .needs(MESSAGES)
         .accepts_bytes()
         .scope(Scope::Cluster)
         .strict()
@@ -392,6 +435,7 @@ fn topic_routes() -> Vec<Route> {
             topics::answer_query,
             "Sends the request body as the reply to a query received on a topic",
         )
+        .needs(MESSAGES)
         .accepts_bytes()
         .returns_json::<OkBody>()
         .may_fail_with(&[QueryExpired]),
@@ -484,6 +528,7 @@ fn instance_routes() -> Vec<Route> {
              the instance's TTL check",
         )
         .accepts_json::<ServiceDefinition>()
+        .needs(SERVICES)
         .returns_json::<InstanceBody>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS)
         .may_fail_with(&[InstanceIdTaken]),
@@ -492,6 +537,7 @@ fn instance_routes() -> Vec<Route> {
             services::deregister_instance,
             "Deregisters a service instance from this node",
         )
+        .needs(SERVICES)
         .refuses_params(&["live", "state", "tag", "zone"])
         .returns_json::<InstanceName>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
@@ -500,6 +546,7 @@ fn instance_routes() -> Vec<Route> {
             services::set_maintenance,
             "Turns maintenance mode on or off for a service instance; the body is `on` or `off`",
         )
+        .needs(SERVICES)
         .accepts_bytes()
         .refuses_params(&["live", "state", "tag", "zone"])
         .returns_json::<InstanceBody>()
@@ -511,6 +558,7 @@ fn instance_routes() -> Vec<Route> {
              and waits for the other nodes to confirm",
         )
         .query_params::<instance_drain::DrainParams>()
+        .needs(SERVICES)
         .strict()
         .returns_json::<DrainResultBody>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
@@ -519,6 +567,7 @@ fn instance_routes() -> Vec<Route> {
             services::report_load,
             "Reports how many requests a service instance is handling, for use in load balancing",
         )
+        .needs(SERVICES)
         .accepts_bytes()
         .returns_json::<InstanceName>()
         .may_fail_with(REGISTRATION_PROBLEM_KINDS),
@@ -566,6 +615,12 @@ pub(crate) fn router(is_ui_enabled: bool) -> Router<Arc<AppState>> {
     let ui_router = if is_ui_enabled { ui::routes() } else { Router::new() };
     let ui_router = ui_router.layer(map_request(limit_ignored_body));
     all_routes().into_iter().fold(ui_router, Route::add_to_router)
+}
+
+/// Builds a router of the metrics and the probes alone.
+pub(crate) fn monitoring_router() -> Router<Arc<AppState>> {
+    let routes = all_routes().into_iter().filter(|route| exempt_paths::is_monitoring_path(route.path));
+    routes.fold(Router::new(), Route::add_to_router)
 }
 
 #[cfg(test)]

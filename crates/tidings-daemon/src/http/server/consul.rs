@@ -16,6 +16,7 @@ use tokio::sync::SemaphorePermit;
 
 use crate::http::Listeners;
 use crate::http::access_control::ConnectionKind;
+use crate::http::access_control::credential::Need;
 use crate::http::middleware::auth;
 use crate::http::middleware::revocation::run_while_authorized;
 use crate::http::problem_details::{Problem, ProblemKind};
@@ -80,7 +81,8 @@ async fn authorize_request(State(state): State<Arc<AppState>>, mut request: Requ
         )?;
         let is_remote_plain_http = connection_kind == ConnectionKind::PlaintextRemote;
         let plain_http_refusal = is_remote_plain_http.then_some(remote_plain_http_problem as fn() -> Problem);
-        run_while_authorized(&state, connection_kind, plain_http_refusal, request, next).await
+        run_while_authorized(&state, connection_kind, plain_http_refusal, Need::KnownToken, request, next)
+            .await
     };
     let mut response = result.await.unwrap_or_else(|problem| {
         let may_be_spring = lists_services && problem.kind() == ProblemKind::MissingToken;
@@ -120,12 +122,10 @@ impl Problem {
 /// Converts an error of the agent's own API to a plain-text response. A missing or insufficient token becomes 403
 /// "Permission denied", as Consul clients expect.
 pub(crate) fn plain_text_error_response(problem: Problem) -> Response {
-    let is_read_only = problem.kind() == ProblemKind::ReadOnlyToken;
+    let lacks_right = matches!(problem.kind(), ProblemKind::ReadOnlyToken | ProblemKind::MissingRight);
     let (status, message) = problem.into_status_and_message();
     match StatusCode::from_u16(status) {
-        Ok(status) if status != StatusCode::UNAUTHORIZED && !is_read_only => {
-            (status, message).into_response()
-        }
+        Ok(status) if status != StatusCode::UNAUTHORIZED && !lacks_right => (status, message).into_response(),
         _ => (StatusCode::FORBIDDEN, format!("Permission denied: {message}")).into_response(),
     }
 }

@@ -43,11 +43,11 @@ impl StartupGate {
         &self,
         listeners: &Listeners,
         connections: &ConnectionTracker,
-        access: &AccessControl,
+        access: Option<&AccessControl>,
     ) -> Infallible {
         let routes = Router::new().fallback(forward_when_started).with_state(self.0.subscribe());
         let routers = (routes, Router::new().fallback(reject_plain_http));
-        server::accept_loop(listeners, connections, routers, || access.tls_config()).await
+        server::accept_loop(listeners, connections, routers, || access?.tls_config()).await
     }
 
     /// Opens the gate. From now on `routes` handles the requests that were waiting, and all later requests on

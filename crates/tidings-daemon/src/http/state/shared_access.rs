@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::state::AppState;
-use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
+use crate::http::state::shared_write_log::{Writer, write_and_log};
 
 /// How long a write waits for its confirmation, unless the request says otherwise.
 pub(crate) const DEFAULT_CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
@@ -110,10 +110,11 @@ impl AppState {
     /// Sets a shared key.
     pub(crate) async fn set_shared(
         &self,
-        client: ClientAddress,
+        client: Writer,
         name: String,
         (value, flags): (Value, u64),
     ) -> Result<Vec<SharedWrite>, Problem> {
+        client.credential.check_shared(&name)?;
         let shared = self.writable_shared()?;
         Ok(write_and_log(client, async move { shared.set_all(vec![(name, value, flags)]).await }).await?)
     }
@@ -121,9 +122,11 @@ impl AppState {
     /// Deletes the shared keys in `scope`. Returns no write if this node has never seen one of them.
     pub(crate) async fn delete_shared(
         &self,
-        client: ClientAddress,
+        client: Writer,
         scope: SharedScope,
     ) -> Result<Vec<SharedWrite>, Problem> {
+        let (SharedScope::Key(name) | SharedScope::Prefix(name)) = &scope;
+        client.credential.check_shared(name)?;
         let shared = self.writable_shared()?;
         let delete = async move {
             match scope {

@@ -17,7 +17,7 @@ fn file(keys: &[(&str, &str)]) -> String {
 fn timeline(agent: &Agent, count: usize) -> Vec<String> {
     agent.poll_json_until("/v1/timeline", |body| body["shared_changes"].as_array().unwrap().len() >= count);
     let table = agent.run_cli_ok(&["timeline"]);
-    let rows = table.lines().filter(|line| line.contains("shared key"));
+    let rows = table.lines().filter(|line| line.contains("shared key") && !line.contains("only since"));
     rows.map(|row| row.split_whitespace().skip(1).filter(|word| *word != "-").collect::<Vec<_>>().join(" "))
         .collect()
 }
@@ -42,13 +42,18 @@ fn team_previews_applies_traces_and_rolls_back_a_push() {
     assert_eq!(bob.get_json("/v1/shared"), before);
     assert_eq!(
         import(&bob, &push, &["--prune", "app/"]).stdout,
-        "imported 3 keys: 1 added, 1 changed, 1 deleted\n"
+        "change app/db\nadd    app/new\ndelete app/old\nimported 3 keys: 1 added, 1 changed, 1 deleted\n"
     );
     assert_eq!(timeline(&carl, 3)[2], "bob set shared keys app/db, app/new; deleted shared key app/old");
     assert_eq!(carl.run_cli_json(&["shared", "get", "app/db"])["writer"], "bob");
 
     let rollback = carl.request("POST", "/v1/shared?prune=app/", backup.as_bytes()).json();
-    assert_eq!(rollback, json!({"imported": 3, "added": 1, "changed": 1, "deleted": 1, "confirmed": true}));
+    let applied = [("change", "app/db"), ("delete", "app/new"), ("add", "app/old")]
+        .map(|(action, key)| json!({"action": action, "key": key}));
+    assert_eq!(
+        rollback,
+        json!({"imported": 3, "added": 1, "changed": 1, "deleted": 1, "applied": applied, "confirmed": true})
+    );
     for agent in [&ann, &bob, &carl] {
         let changes = timeline(agent, 4);
         assert_eq!(changes[3..], ["carl set shared keys app/db, app/old; deleted shared key app/new"]);
@@ -71,7 +76,8 @@ fn team_previews_applies_traces_and_rolls_back_a_push() {
     // A new agent could show only what is left of these requests.
     let dan = Agent::start_with_seed("dan", &ann, &[]);
     dan.run_cli_ok(&["wait", "--shared"]);
-    assert_eq!(timeline(&dan, 0), [""; 0]);
+    assert_eq!(dan.get_json("/v1/timeline")["shared_changes"], json!([]));
+    assert!(dan.run_cli_ok(&["timeline"]).contains("shared keys only since"));
 }
 
 #[test]
@@ -134,7 +140,8 @@ fn one_folder_is_restored_from_a_whole_backup() {
     let output = import(&agent, &backup, &["--prune", "app/", "-o", "json"]).stdout;
     assert_eq!(
         serde_json::from_str::<Value>(&output).unwrap(),
-        json!({"imported": 1, "ignored": 2, "added": 0, "changed": 1, "deleted": 1, "confirmed": false})
+        json!({"imported": 1, "ignored": 2, "added": 0, "changed": 1, "deleted": 1, "confirmed": false,
+            "applied": [{"action": "change", "key": "app/color"}, {"action": "delete", "key": "app/new"}]})
     );
     for path in ["/v1/shared?prune=app/&dry_run", "/v1/shared?prune=app/"] {
         let result = agent.request("POST", path, backup.as_bytes()).json();
@@ -161,8 +168,15 @@ fn folder_is_deleted_only_by_its_prefix_and_is_one_change() {
     assert_eq!(bob.request("DELETE", "/v1/shared?prefix=app/", b"").json()["deleted"], 0);
     for agent in [&ann, &bob] {
         assert_eq!(agent.get_json("/v1/status")["shared"]["keys"], 1);
-        let expected = ["ann set 10000 shared keys under app/", "bob deleted 10000 shared keys under app/"];
-        assert_eq!(timeline(agent, 3)[1..], expected);
+        let changes = timeline(agent, 3);
+        assert_eq!(changes.len(), 3);
+        for (change, request) in changes[1..].iter().zip(["ann set", "bob deleted"]) {
+            assert!(
+                change.starts_with(&format!("{request} 10000 shared keys under app/: app/0, app/1, ")),
+                "{change}"
+            );
+            assert!(change.ends_with(" and 9900 more"), "{change}");
+        }
     }
 }
 
@@ -179,7 +193,8 @@ fn log_has_the_keys_and_the_client_of_each_write_but_no_value() {
     let expected = [
         "set shared key password",
         "set 300 shared keys under app/",
-        "deleted 299 shared keys under app/; kept shared key app/0",
+        "deleted 299 shared keys under app/: app/1, ",
+        " and 199 more; kept shared key app/0",
         "deleted shared key password",
     ];
     let log = wait_for_log(&path, &expected);

@@ -35,7 +35,11 @@ fn handlers_run_once_for_a_changed_import_and_not_for_a_repeated_one() {
     });
     for (new_count, changed) in [(0, 0), (40, 40), (300, 260)] {
         let summary = format!("imported 300 keys: 0 added, {changed} changed, 0 deleted\n");
-        assert_eq!(import(&ann, &export(300, new_count), &[]).stdout, summary);
+        let output = import(&ann, &export(300, new_count), &[]).stdout;
+        assert!(
+            output.ends_with(&summary) && output.matches("change app/").count() == changed.min(100),
+            "{output}"
+        );
         for watch in &watches {
             assert_eq!(watch.next_line().matches(r#""new""#).count(), new_count);
         }
@@ -181,7 +185,10 @@ fn import_that_would_not_do_what_it_says_is_refused() {
     }
     assert_eq!(agent.get_json("/v1/status")["shared"]["names"], 0);
     let repeated = r#"{"keys": [{"key": "a", "value": "x"}, {"key": "a", "value_base64": "eA=="}]}"#;
-    assert_eq!(import(&agent, repeated, &[]).stdout, "imported 1 key: 1 added, 0 changed, 0 deleted\n");
+    assert_eq!(
+        import(&agent, repeated, &[]).stdout,
+        "add    a\nimported 1 key: 1 added, 0 changed, 0 deleted\n"
+    );
 }
 
 #[test]

@@ -21,12 +21,15 @@ use tidings_api::etag::ETag;
 use tidings_api::likely_mistakes::{describe_ignored_service_key, describe_month_unit};
 use tidings_api::text_format::shell_quote;
 use tidings_api::timeouts::MAX_BLOCKING_WAIT;
+use tidings_services::limit::Ledger;
 
+use crate::http::access_control::credential::Need;
 use crate::http::extractors::etag_preconditions::Preconditions;
 use crate::http::extractors::{KeyPath, parse_query};
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::request_body::read_body;
 use crate::http::state::AppState;
+use crate::http::state::shared_write_log::Writer;
 
 /// The preconditions and options of a write, extracted from the request's headers and query.
 pub(crate) struct WriteOptions {
@@ -69,11 +72,13 @@ const DEFAULT_OWNER_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Handles `PUT /v1/kv/{owner}/{key}`: sets the key to the request body.
 pub(crate) async fn put_key(
     State(state): State<Arc<AppState>>,
+    writer: Writer,
     key_path: KeyPath,
     options: WriteOptions,
     RawQuery(query): RawQuery,
     body: Body,
 ) -> Result<WriteResponse, Problem> {
+    check_owned_key(&writer, &key_path.key)?;
     let value = read_body(body).await?;
     let is_large = value.len() > LARGE_VALUE_BYTES;
     let ttl = query.as_deref().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ttl="));
@@ -93,9 +98,11 @@ pub(crate) async fn put_key(
 /// Handles `DELETE /v1/kv/{owner}/{key}`. Deleting the key of a local instance deregisters that instance.
 pub(crate) async fn delete_key(
     State(state): State<Arc<AppState>>,
+    writer: Writer,
     key_path: KeyPath,
     options: WriteOptions,
 ) -> Result<WriteResponse, Problem> {
+    check_owned_key(&writer, &key_path.key)?;
     let instance = Registration::parse_key(&key_path.key).filter(|_| key_path.is_owned_by(state.node.name()));
     let response = state.write_key(key_path, None, options).await?;
     if let Some((service, id)) = instance {
@@ -103,6 +110,14 @@ pub(crate) async fn delete_key(
         state.registry.deregister(&service, &id).await?;
     }
     Ok(response)
+}
+
+/// Fails if `key` holds the state of another feature, unless the `writer` has the full token.
+pub(crate) fn check_owned_key(writer: &Writer, key: &str) -> Result<(), Problem> {
+    let is_managed = [Registration::PREFIX, Key::COUNTERS_PREFIX, Ledger::PREFIX]
+        .iter()
+        .any(|prefix| key.starts_with(prefix));
+    if is_managed { writer.credential.check(Need::FullToken) } else { Ok(()) }
 }
 
 /// The response to a successful write: the key's new `ETag` header, and a JSON body that describes the write.

@@ -16,18 +16,20 @@ use tidings::internal::check_deleted_prefix;
 use tidings::internal::shared::{PackedKeys, SharedEffect, effects, import_packed, preview_import};
 use tidings::shared::SharedRecord;
 use tidings_api::bodies::shared_keys::{
-    MAX_IMPORT_BYTES, SharedEffectBody, SharedEffectCountsBody, SharedImportResultBody,
+    MAX_IMPORT_BYTES, MAX_LISTED_CHANGES, SharedEffectBody, SharedEffectCountsBody, SharedImportResultBody,
 };
 use tidings_api::shared_import::{self, ImportError, Parser};
 use tokio::task::spawn_blocking;
 
 use super::{Outcome, confirmation_wait};
+use crate::config::token_tables::Area;
+use crate::http::access_control::credential::Need;
 use crate::http::extractors::parse_query;
 use crate::http::handlers::kv::write::optional_duration_serde;
 use crate::http::problem_details::{Problem, ProblemKind};
 use crate::http::request_body::check_declared_length;
 use crate::http::state::AppState;
-use crate::http::state::shared_write_log::{ClientAddress, write_and_log};
+use crate::http::state::shared_write_log::{Writer, write_and_log};
 
 /// The size of a body up to which an import does not wait for larger ones, which take turns to bound the memory.
 const MAX_SMALL_IMPORT_BYTES: u64 = 1 << 20;
@@ -41,7 +43,7 @@ pub(crate) struct SharedImportParams {
     /// Replaces only this folder, such as `app/`: deletes its keys that the import lacks, and ignores the import's other
     /// keys. The prefix must not end in a letter or a digit, and the import must have a key under it.
     prune: Option<String>,
-    /// Writes nothing, and lists the keys that would be added, changed and deleted.
+    /// Writes nothing, and lists the keys that would be added, changed and deleted. Any token that can read may do this.
     #[serde(default)]
     dry_run: bool,
     /// Allows a dry run on an agent that is cut off, whose keys may be out of date.
@@ -54,14 +56,17 @@ pub(crate) struct SharedImportParams {
 
 pub(crate) async fn import_shared_keys(
     State(state): State<Arc<AppState>>,
-    client: ClientAddress,
+    client: Writer,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let SharedImportParams { wait, prune, dry_run, stale, restore } = parse_query(&uri)?;
     let wait = confirmation_wait(wait, &headers)?;
-    let shared = state.writable_shared()?;
+    if !dry_run {
+        client.credential.check(Need::Right(Area::Shared))?;
+    }
+    let shared = if dry_run { state.node.shared()? } else { state.writable_shared()? };
     let is_small = body.size_hint().upper().is_some_and(|len| len <= MAX_SMALL_IMPORT_BYTES);
     let turn = if is_small { None } else { Some(state.import_turn.lock().await) };
     let mut keys = read_import(body).await?;
@@ -88,15 +93,19 @@ pub(crate) async fn import_shared_keys(
             Json(SharedImportResultBody { ignored, changes, hint, ..count(batch.effects()) }).into_response()
         );
     }
+    // A restore declares the whole store complete.
+    let scopes = restore.then_some("").into_iter().chain(prune.as_deref());
+    scopes
+        .chain(keys.iter().map(|(name, ..)| name))
+        .try_for_each(|name| client.credential.check_shared(name))?;
     let writes =
         write_and_log(client, async move { import_packed(&shared, keys, prune, restore).await }).await?;
     drop(turn);
     let Outcome { status, confirmed, warning } = state.confirm_shared(&writes, wait).await.into();
-    Ok((
-        status,
-        Json(SharedImportResultBody { ignored, confirmed, warning, hint, ..count(effects(&writes)) }),
-    )
-        .into_response())
+    let applied = effects(&writes).filter_map(describe_effect).take(MAX_LISTED_CHANGES).collect();
+    let result =
+        SharedImportResultBody { ignored, applied, confirmed, warning, hint, ..count(effects(&writes)) };
+    Ok((status, Json(result)).into_response())
 }
 
 async fn read_import(body: Body) -> Result<PackedKeys, Problem> {
@@ -151,6 +160,7 @@ fn count<'a>(effects: impl Iterator<Item = (&'a SharedRecord, SharedEffect)>) ->
         ignored: None,
         counts,
         changes: None,
+        applied: Vec::new(),
         confirmed: false,
         warning: None,
         hint: None,

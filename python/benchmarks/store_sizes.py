@@ -134,30 +134,39 @@ def time_consul_api(stack: ExitStack, port: int, watch_command: list[str]) -> Ti
     return times
 
 
+def start_consul(stack: ExitStack, directory: Path) -> tuple[int, HttpConnection]:
+    port = free_port()
+    config = {
+        "server": True,
+        "bootstrap": True,
+        "bind_addr": "127.0.0.1",
+        "disable_update_check": True,
+        "data_dir": str(directory / "consul"),
+        "ports": {"http": port, "server": free_port(), "serf_lan": free_port(), "serf_wan": -1, "dns": -1},
+        "limits": {"http_max_conns_per_client": 2 * WATCHERS},
+    }
+    (directory / "consul.json").write_text(json.dumps(config))
+    server = start(stack, ["consul", "agent", f"-config-file={directory}/consul.json"], subprocess.DEVNULL)
+    while server.poll() is None:
+        with suppress(ConnectionError):
+            HttpConnection(stack, port).request("PUT /v1/kv/other")
+            break
+        time.sleep(PAUSE)
+    return port, HttpConnection(stack, port)
+
+
+def encode_transactions(names: list[str]) -> list[bytes]:
+    """Returns requests with 64 operations each, which is Consul's limit."""
+    value = base64.b64encode(VALUE).decode()
+    operations = [{"KV": {"Verb": "set", "Key": name, "Value": value}} for name in names]
+    return [json.dumps(operations[first : first + 64]).encode() for first in range(0, len(names), 64)]
+
+
 def measure_consul(directory: Path, names: list[str]) -> Times:
     with ExitStack() as stack:
-        port = free_port()
-        config = {
-            "server": True,
-            "bootstrap": True,
-            "bind_addr": "127.0.0.1",
-            "disable_update_check": True,
-            "data_dir": str(directory / "consul"),
-            "ports": {"http": port, "server": free_port(), "serf_lan": free_port(), "serf_wan": -1, "dns": -1},
-            "limits": {"http_max_conns_per_client": 2 * WATCHERS},
-        }
-        (directory / "consul.json").write_text(json.dumps(config))
-        server = start(stack, ["consul", "agent", f"-config-file={directory}/consul.json"], subprocess.DEVNULL)
-        while server.poll() is None:
-            with suppress(ConnectionError):
-                HttpConnection(stack, port).request("PUT /v1/kv/other")
-                break
-            time.sleep(PAUSE)
-        http = HttpConnection(stack, port)
-        value = base64.b64encode(VALUE).decode()
-        for first in range(0, len(names), 64):
-            operations = [{"KV": {"Verb": "set", "Key": name, "Value": value}} for name in names[first : first + 64]]
-            http.request("PUT /v1/txn", json.dumps(operations).encode())
+        port, http = start_consul(stack, directory)
+        for transaction in encode_transactions(names):
+            http.request("PUT /v1/txn", transaction)
         watch = f"consul watch -http-addr=127.0.0.1:{port} -type=keyprefix -prefix=app/ echo".split()
         times = time_consul_api(stack, port, watch)
         return times | {

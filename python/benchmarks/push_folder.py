@@ -37,7 +37,9 @@ def time_tidings(program: Path, directory: Path, folder: Path, count: int) -> fl
         subprocess.check_output([program, "wait", "--shared", *api])
 
         def push() -> None:
-            output = subprocess.check_output([program, "shared", "import", folder, "--into", "app/", "-o", "json", *api])
+            output = subprocess.check_output(
+                [program, "shared", "import", folder, "--into", "app/", "-o", "json", *api]
+            )
             if json.loads(output)["added"] != count:
                 sys.exit(f"the push printed {output!r}")
 

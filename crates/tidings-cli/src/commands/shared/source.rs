@@ -144,7 +144,7 @@ fn read_settings_file(path: &Path, format: Option<Format>, keys: &mut Keys<'_>) 
     })?;
     let text = decode_text_file(bytes).map_err(|reason| Fault::new(reason, "convert its encoding"))?;
     // Values that span lines must not depend on how the repository was checked out.
-    let text = text.replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let root = match format {
         Format::Env => return env::read(&text, keys),
         Format::Json => json::parse(&text)?,

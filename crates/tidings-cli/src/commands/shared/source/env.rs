@@ -37,12 +37,11 @@ pub(super) fn read(text: &str, keys: &mut Keys<'_>) -> Result<(), Fault> {
             }
         };
         for (name, value) in variables.iter() {
-            if after_name
-                .trim_start()
-                .strip_prefix('#')
-                .is_some_and(|rest| !rest.starts_with(char::is_whitespace))
+            let after_hash = after_name.trim_start().strip_prefix('#');
+            if after_name.starts_with('#')
+                || after_hash.is_some_and(|rest| !rest.starts_with(char::is_whitespace))
             {
-                let fix = "put the value in quotes, or a space after the # of a comment";
+                let fix = "put the value in quotes, or spaces around the # of a comment";
                 return Err(Fault::new(format!("the value of {name} may be a comment"), fix).at(number));
             }
             keys.add(name, value.as_bytes()).map_err(|fault| fault.at(number))?;

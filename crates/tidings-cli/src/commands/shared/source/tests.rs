@@ -77,6 +77,11 @@ fn closing_bracket_needs_no_indentation() {
 }
 
 #[test]
+fn block_at_the_end_of_a_file_gains_no_line_feed() {
+    assert_eq!(read_file("a.yaml", "a: |\n  x\nb: |\n  y").unwrap(), ["app/a=x\n", "app/b=y"]);
+}
+
+#[test]
 fn own_entries_win_over_merged_ones() {
     let keys = read_file("a.yaml", "a: &a {x: 1, y: 2}\nb:\n  <<: *a\n  y: 3\n").unwrap();
     assert_eq!(keys, ["app/a/x=1", "app/a/y=2", "app/b/y=3", "app/b/x=1"]);
@@ -98,6 +103,7 @@ fn what_is_ambiguous_is_refused_with_its_file_and_line() {
         ("a.json", "{\"a\": 1}\n{\"b\": 1}", "a.json:2: "),
         (".env", "color = #fff\n", ".env:1: the value of color may be a comment"),
         ("a.json", r#"{"a": "\d+"}"#, "a.json:1: Invalid escape"),
+        (".env", "a=1\rb=#\r", ".env:2: the value of b may be a comment"),
         ("a.json", "[1]", "a.json:1: the document is not a table"),
         ("a.json", "{\"keys\": [{\"key\": \"a\", \"value\": \"b\"}]}", "a.json: it is an export"),
         ("a.toml", "a = 1\na = 2\n", "a.toml:2: duplicate key"),

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+use granit_parser::{Event, Options, Parser, ScalarStyle, StrInput, Tag};
 
 use super::Fault;
 use super::document::{Content, Entry, MAX_DEPTH, MAX_VALUES, Node, null, too_deep, too_many_values};
@@ -16,7 +16,13 @@ struct Loader<'a> {
 }
 
 pub(super) fn parse(text: &str) -> Result<Option<Rc<Node>>, Fault> {
-    let mut loader = Loader { parser: Parser::new_from_str(text), anchors: HashMap::new(), merged_count: 0 };
+    let mut options = Options::default();
+    options.block_scalar_eof_without_line_feed = true;
+    let mut loader = Loader {
+        parser: Parser::new_from_str_with_options(text, options),
+        anchors: HashMap::new(),
+        merged_count: 0,
+    };
     let mut root = None;
     loop {
         let (event, line) = loader.next()?;

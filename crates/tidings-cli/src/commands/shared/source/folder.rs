@@ -1,6 +1,7 @@
 //! Makes one key of each file in a folder.
 
 use std::fs::File;
+use std::io::BufReader;
 use std::path::Path;
 
 use tidings::internal::shared::read_saved_records;
@@ -64,7 +65,7 @@ fn add_file(
     let name = path.strip_prefix(folder).ok().and_then(Path::to_str);
     let name = name.ok_or_else(|| Fault::new("its name is not UTF-8", "rename it"))?;
     let file = File::open(path).map_err(Fault::unreadable)?;
-    let value = read_within(file, SharedRecord::MAX_VALUE_LEN).map_err(|error| {
+    let value = read_within(BufReader::new(file), SharedRecord::MAX_VALUE_LEN).map_err(|error| {
         if error.kind() == std::io::ErrorKind::FileTooLarge {
             Fault::too_large(format!("a value holds at most {} KiB", SharedRecord::MAX_VALUE_LEN >> 10))
         } else {

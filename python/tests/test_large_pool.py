@@ -1,6 +1,7 @@
 """Many workers under load, and workers beside a large store."""
 
 import collections
+import contextlib
 import itertools
 import os
 import signal
@@ -113,8 +114,11 @@ def wait_for_eight_workers(server):
     """Waits until each worker has a node with a saved store."""
 
     def slots():
-        paths = [path for pid in server.workers() for path in Path(f"/proc/{pid}/fd").glob("*")]
-        return [path for path in map(os.path.realpath, paths) if path.endswith("/store/lock")]
+        # A worker may close a file, or exit, at any moment.
+        with contextlib.suppress(OSError):
+            paths = [path for pid in server.workers() for path in Path(f"/proc/{pid}/fd").glob("*")]
+            return [path for path in map(os.path.realpath, paths) if path.endswith("/store/lock")]
+        return []
 
     wait_until(lambda: len(slots()) == 8)
 
@@ -155,8 +159,8 @@ def test_pool_beside_a_large_store_is_reloaded_restarted_and_shrunk(cleanup, new
 def test_reload_from_the_last_release_keeps_keys_and_counts(cleanup, new_node, directory):
     Path("package").write_text(os.environ["RELEASED_PACKAGE"])
     fill = "import app; [app.node.set(f'keys/{number}', str(number)) for number in range(1000)]"
-    assert start_group([sys.executable, "-c", fill]).wait() == 0
     server = Gunicorn(cleanup)
+    assert start_group([sys.executable, "-c", fill]).wait() == 0
     server.start()
     hits = 0
 

@@ -22,6 +22,7 @@ const CHECKSUM_LEN: usize = 4;
 /// generation or a version.
 pub fn fuzz_state(bytes: &[u8]) -> bool {
     let _ = (format::decode_checksummed_file(bytes), format::decode_state_slot(bytes));
+    let _ = format::peek_slot_sequence(bytes);
     let Some(content) = bytes.len().checked_sub(CHECKSUM_LEN).and_then(|end| bytes.get(MAGIC_LEN..end))
     else {
         return false;
